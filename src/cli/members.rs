@@ -171,8 +171,8 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
         }
         retired.map(|answer| outcome_line(answer, "is retired")).collect()
     };
-    // `is_missed` says that strong mode is stuck: a retired member still counts as a voter, and too few voters are up
-    // to remove it.
+    // The node sets the JSON field `is_missed` if strong mode is stuck: a retired member still counts as a voter, and
+    // too few voters are up to remove it.
     let lacks_quorum = last_success.get("is_missed").and_then(Value::as_bool) == Some(true);
     match print(&output) {
         Exit::Ok => failure.unwrap_or(if lacks_quorum { Exit::WrongMode } else { Exit::Ok }),

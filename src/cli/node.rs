@@ -143,8 +143,8 @@ pub async fn run(args: NodeArgs) -> Exit {
         notify::when_started(&serving.node).await;
         future::pending().await
     });
-    // After `--create`, serve the join code that the banner has printed. After `--join --merge`, replace the stored
-    // secret with the new cluster's once the node replicates with it.
+    // After `--create`, print a join code and admit the machines that use it. After `--join --merge`, replace the
+    // stored secret with the new cluster's once the node replicates with that cluster.
     let invite_or_merge = Box::pin(async {
         if start_context.prints_join_code {
             invite::serve_initial(&serving.http, &serving.node, &settings, JoiningProgram::Node)
@@ -197,18 +197,19 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     if args.join.is_none() {
         siblings::copy_secret(&settings)?;
     }
-    // `create` returns whether to invite other machines, which is so if the directory records no other member.
+    // Storing returns whether to invite other machines, which is so if the directory records no other member.
     let prints_join_code =
         args.create && stored::store_secret_and_settings(&settings, stored::NO_HEADING)?;
     let settings = join::resolve_settings(settings, args.join, JoiningProgram::Node).await?;
     let settings = siblings::add_peers_and_shared_settings(settings);
     siblings::check_related(&settings)?;
     // A member of a cluster with a secret cannot link with its peers without that secret, and would run alone. So
-    // refuse to start it, unless `--listen` shows that the user wants this. The banner then has a warning.
+    // refuse to start a member whose secret is missing, unless `--listen` shows that the user wants it to run alone.
+    // The banner then has a warning.
     //
-    // A node with a data directory needs a `--listen` with a host. A bare port is not enough, and neither is this
-    // machine's own name if that resolves to loopback (`OwnName`). For an in-memory node any `--listen` is enough,
-    // because it is then taken for a throwaway node.
+    // To show that, a node with a data directory needs a `--listen` with a host. A bare port is not enough, and neither
+    // is this machine's own name if that resolves to loopback (`OwnName`). For an in-memory node any `--listen` is
+    // enough, because it is then taken for a throwaway node.
     let requires_secret = settings.data_directory().is_some() || settings.listen.is_none();
     match (stored::missing_secret_warning(&settings).filter(|_| requires_secret), settings.listen) {
         (Some(reason), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {
@@ -336,7 +337,7 @@ async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
     let address = settings.resp();
     let resp = RespListener::open_with(node.clone(), address, resp_settings, tls.clone(), threads)
         .map_err(|error| bind_error("--resp", &with_sources(&error)))?;
-    // `client_files` is the number of clients that the limit on open files has room for.
+    // Compare `clients_max` with the number of clients that the limit on open files has room for.
     match crate::system::client_files() {
         0 => {
             return Err(Exit::Failed.because(format!(

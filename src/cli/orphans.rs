@@ -189,7 +189,6 @@ fn format_orphan(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
     let argument = |name: &str| orphan.get(name).and_then(quoted).map(|text| format!(" {text}"));
     let [key, field, value] =
         ["key", "field", "value"].map(|name| argument(name).unwrap_or_default());
-    // `is_reapplied` says that the write has been applied since it was set aside.
     let is_reapplied = orphan.get("adopted").and_then(Value::as_bool) == Some(true);
     let state = if is_reapplied { "reapplied" } else { "not applied" };
     // A node of 0.6.0 sends only the exact stamp.

@@ -76,7 +76,7 @@ fn render(args: &ReportArgs) -> Result<(String, String), String> {
     let mut comparisons = Vec::new();
     for path in args.inputs() {
         let unreadable = |error| format!("cannot read {}: {error}", path.display());
-        // Only comparisons at a fixed load (`FixedRate`) can be drawn together. A file from `compare --peak` or `compare
+        // Only comparisons at a fixed request rate can be drawn together. A file from `compare --peak` or `compare
         // lecture` is a report by itself.
         let single_file_report = match File::read(path).map_err(unreadable)? {
             File::Report(SavedReport::FixedRate(comparison)) => {

@@ -16,7 +16,8 @@ use super::settings::parse;
 use crate::server::{NodeShare, NoticeKind, ReplicaRole, ReplicaStatus, ShardStatus, ShardsStatus};
 use crate::text::{counted, printable, with_id};
 
-/// How long one request lets the node wait for the shards to settle, and so how often progress is printed.
+/// How long one request lets the node wait for the shards to *settle* (be at rest and available), and so how often
+/// progress is printed.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the node may wait for the other nodes' reports on a slow link.

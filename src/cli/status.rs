@@ -291,7 +291,7 @@ fn backlog_text(status: &Value) -> Vec<String> {
     [used].into_iter().chain(members).collect()
 }
 
-/// Lists the other members that have orphans. `strong_text` reports this node's own.
+/// Lists the other members that have orphans (`set_aside` in the JSON). `strong_text` reports this node's own.
 fn orphans_text(status: &Value) -> Vec<String> {
     let members = status["set_aside"].as_array().into_iter().flatten();
     let lines = members.filter(|member| member["node"] != status["node"]).map(|member| {

@@ -1,7 +1,8 @@
 //! Writes to stdout and stderr on dedicated threads, so that a paused terminal or a full pipe cannot block a node.
 //!
-//! Log output always goes through these queues. A long-running command calls `make_output_nonblocking`, after which `exit::print` and
-//! `eprintln!` do too. A full queue drops its oldest lines, so that it keeps a process's final messages.
+//! Log output always goes through these threads' queues. A long-running command calls `make_output_nonblocking`, after
+//! which `exit::print` and `eprintln!` do too. A full queue drops its oldest lines, so that it keeps a process's final
+//! messages.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;

@@ -317,7 +317,7 @@ impl Client {
         Ok(into_integer(self.execute(&operation).await?)? > 0)
     }
 
-    /// Reads a string together with the hash that `WATCH` compares, at one instant.
+    /// Reads a string and its `Version`, which is the hash that `WATCH` compares, at one instant.
     async fn get_with_watch_hash(
         &self,
         key: Argument<'_>,

@@ -106,9 +106,9 @@ impl InvitationPayload {
 
 /// Exchanges `code` for the cluster's secret and settings, at the inviter. `name` is this node's name.
 ///
-/// The first attempt tries `guessed_addresses`, which are guesses, and `addresses`. If no inviter is found and `lan_listen_address` is
-/// `Some`, searches the LAN up to `LAN_SEARCHES_MAX` times; `lan_listen_address` is then this node's listen address. The error mentions a
-/// guessed address only if an inviter answered there.
+/// The first attempt tries `guessed_addresses` and `addresses`. If no inviter is found and `lan_listen_address` is set,
+/// searches the LAN up to `LAN_SEARCHES_MAX` times. The error mentions a guessed address only if an inviter answered
+/// there.
 pub(crate) async fn redeem(
     code: Code,
     name: &str,

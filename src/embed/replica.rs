@@ -37,7 +37,7 @@ pub(super) struct MemberHandle {
     /// Set once the node has caught up after its start. From then on, `is_behind_since_start` takes no lock.
     has_caught_up: AtomicBool,
     /// Whether the node had no keys when this handle was created. If such a node expects peers, reads wait for its
-    /// first link. They do so even if it has keys by now, because those can only be its own writes, and it still has
+    /// first link. They wait even if the node has keys by now: those keys can only be its own writes, so it still has
     /// none of the cluster's data.
     was_empty_at_start: bool,
     /// The writes made through this handle, for `Db::wait_replicated`.
@@ -194,7 +194,8 @@ impl MemberHandle {
         let (now, expects_peers) = (self.node.now(), self.node.config().expects_peers);
         let guard = self.node.enter();
         // A node that has met no peer yet (`Alone`), or is still connecting to some (`Linking`), cannot tell what it
-        // lacks. If it expects peers, it counts as behind unless it has data to serve. See also `was_empty_at_start`.
+        // lacks. If it expects peers, it counts as behind while it has no keys to serve. A node that started empty and
+        // is still `Alone` counts as behind even with keys, because they are only its own writes.
         match guard.shard().unready_reason(now) {
             Some(Unready::Behind) => true,
             Some(Unready::Alone) if self.was_empty_at_start => expects_peers,

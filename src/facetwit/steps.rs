@@ -259,8 +259,8 @@ async fn compare_strong_mode(script: &Script) -> Result<(), Error> {
     let strong = script.write_comment(&c, "Written in strong mode").await?;
     script.require_read(&a, &strong).await?;
 
-    // Avoid cutting off the primary, whose loss a later step shows. On a LAN there is no choice: `c` must be this
-    // laptop, because this process cannot read from any other behind a cut.
+    // Avoid cutting off the primary, whose loss a later step shows. On a LAN there is no choice: the peer must be this
+    // laptop, `c`, because this process cannot read from any other behind a cut.
     let is_primary = script.strong_status(&c)?.primary == Some(c.id.to_string());
     let cut_peer = if is_primary && cluster.is_local() { b } else { c };
     script

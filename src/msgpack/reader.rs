@@ -36,7 +36,7 @@ fn truncated() -> Error {
 pub(super) struct Reader<'de> {
     /// The input that has not been read yet.
     pub(super) rest: &'de [u8],
-    /// The remaining budget for nested arrays and maps. Entering one takes 1, and the budget must stay above 0.
+    /// Limits the nesting of arrays and maps. Entering one subtracts 1, and the result must stay above 0.
     pub(super) depth_left: usize,
     /// How many more enum variants may be nested in the current one.
     pub(super) variants_left: usize,

@@ -108,8 +108,8 @@ struct Candidate {
     /// The node that was reported to be running at this address and has not linked since, with the time of the report.
     /// While a node is expected, an unanswered dial is worth reporting to the operator.
     expected_node: Option<(NodeId, Instant)>,
-    /// A seed's reference count, since the same address may be configured directly and through several host names. It
-    /// is 0 for a hint.
+    /// How often the address is configured as a seed: directly, and through each host name that resolves to it. It is 0
+    /// for a hint.
     seed_ref_count: usize,
 }
 
@@ -204,8 +204,8 @@ impl Candidates {
         Some(seed.task_id)
     }
 
-    /// Undoes one [`Self::add_resolved_seed`]. When no reference is left, the address is removed, or becomes a hint if a member is
-    /// still linked there.
+    /// Undoes one `add_resolved_seed`. When no reference is left, the address is removed, or becomes a hint if a member
+    /// is still linked there.
     pub(super) fn release_resolved_seed(
         &mut self,
         address: SocketAddr,

@@ -60,7 +60,7 @@ pub(super) struct ClusterIdCheck {
     configured_ids: Vec<OriginalClusterId>,
     original_id: OriginalClusterId,
     is_empty: bool,
-    /// Whether the node runs with `--merge`, and so accepts a peer of any cluster.
+    /// Set by `--merge`.
     accepts_any_cluster: bool,
     /// The other members, as last read from the roster.
     roster: BTreeSet<NodeId>,
@@ -69,8 +69,8 @@ pub(super) struct ClusterIdCheck {
 }
 
 impl ClusterIdCheck {
-    /// Creates the state from the `stored` membership. If the node is empty or `accepts_any_cluster` is set, its original cluster ID
-    /// is derived from `secret` and `cluster` instead.
+    /// Creates the state from the `stored` membership. If the node is empty or `accepts_any_cluster` is set, its
+    /// original cluster ID is derived from `secret` and `cluster` instead.
     pub(super) fn new(
         id: NodeId,
         secret: &Secret,

@@ -60,10 +60,12 @@ impl DialBackoff {
 
     /// Returns how long an unanswered attempt keeps waiting beyond `CONNECT_TIMEOUT`, in case the link is just slow.
     ///
-    /// The task would pause after a failed attempt anyway, so it can let the attempt run during that pause instead.
-    /// While the backoff is still growing, the result is therefore the shortest pause that jitter could choose.
-    /// `dial_once` deducts it from the pause, so the next attempt is not delayed. Once the backoff is at its maximum,
-    /// the attempt gets enough time for the slowest supported link.
+    /// The task would pause after a failed attempt anyway, so the attempt can keep running during that pause. While the
+    /// backoff is still growing, the extra time is the shortest pause that jitter could choose. `dial_once` deducts the
+    /// extra time from the pause, so the next attempt is not delayed. Suppose that the backoff is 2 s: the attempt runs
+    /// 1.5 s longer, and 0 to 1 s of the pause remain.
+    ///
+    /// Once the backoff is at its maximum, the attempt gets enough time for the slowest supported link.
     fn extra_timeout(&self) -> Duration {
         if self.current < BACKOFF_MAX {
             self.current.mul_f64(JITTER_FACTOR_MIN)
@@ -121,8 +123,8 @@ impl<'a> DialTask<'a> {
             // The peer may have dialled this node from the address, which also shows who is there.
             self.known_peer = self.known_peer.or_else(|| net.peer_linked_at(address));
             if self.current_link().is_some() {
-                // The table forgets some addresses if no peer has been confirmed there for a while. Confirm this one
-                // now, and again after the wait, so that this time counts from the loss of the link.
+                // A hint expires some time after its last confirmation. Confirm the address now, and again after the
+                // wait, so that its lifetime counts from the loss of the link.
                 self.confirm_peer();
                 let linked_since = net.now();
                 let should_replace = self.wait_while_linked().await;

@@ -73,7 +73,7 @@ const WAKER_TOKEN: Token = Token(usize::MAX);
 static DRIVER: OnceLock<Result<Driver, ErrorKind>> = OnceLock::new();
 
 thread_local! {
-    /// How many [`Cork`]s this thread has.
+    /// How many [`Cork`]s this thread holds.
     static CORK_COUNT: Cell<usize> = const { Cell::new(0) };
     /// Whether this thread has queued a task or job under a cork, and so still has to run it or wake the QUIC thread.
     static HAS_CORKED_WORK: Cell<bool> = const { Cell::new(false) };
@@ -114,8 +114,8 @@ impl Cork {
 impl Drop for Cork {
     fn drop(&mut self) {
         let remaining_corks = CORK_COUNT.get() - 1;
-        // Run the tasks before decrementing `CORK_COUNT`. If one of them wakes another task, that is then only queued for
-        // `run_inline`, and does not wake the QUIC thread.
+        // Run the tasks before decrementing `CORK_COUNT`, so that they run under the cork. A task that one of them
+        // wakes is then only queued for `run_inline`, and the QUIC thread stays parked.
         if remaining_corks == 0
             && HAS_CORKED_WORK.get()
             && let Ok(driver) = driver()

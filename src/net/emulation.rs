@@ -204,7 +204,8 @@ impl Emulation {
     }
 
     /// Applies the profile to the packets in `transmit`. Packets that are due now go to `send_now`, and the others are
-    /// delayed. If `send_now` fails, the packet is dropped and counted, because a retry would repeat its random decision.
+    /// delayed. If `send_now` fails, the packet is dropped and counted, because a retry would repeat its random
+    /// decision.
     pub(super) fn send(
         &self,
         transmit: &Transmit<'_>,
@@ -320,8 +321,8 @@ impl State {
             let mut bottlenecks = self.medium.bottlenecks.lock();
             let [medium, downlink] =
                 bottlenecks.hops(self.own_number, node_number, self.medium.started_at.elapsed());
-            // Each bottleneck is a tuple: its rate limiter, the time on its clock, and how many times the packet
-            // crosses it.
+            // Each bottleneck is a tuple: its rate limiter, the time since that limiter's time origin, and how many
+            // times the packet passes through the limiter.
             let uplink =
                 (self.uplink.as_mut(), now.saturating_duration_since(shared.created_at), 1);
             link.fate_via([uplink, medium, downlink], schedule_time, contents.len(), &mut self.rng)

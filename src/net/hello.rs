@@ -13,8 +13,8 @@
 //! not flap.
 //!
 //! The deciding node keeps its existing link unless that is dead. It is dead if the peer has restarted (its hello has
-//! another `run_id`). It is also dead if the peer reports no link, although the link is old enough for our answer to
-//! have arrived. `paths.rs` has the other reasons for a replacement.
+//! another `run_id`). It is also dead if the peer reports no link, although the link is so old that the deciding node's
+//! hello on it must have arrived. `paths.rs` has the other reasons for a replacement.
 //!
 //! **One process per identity.** `duplicate_identity.rs` decides between two nodes with the same key. For that, the
 //! hello carries the sender's uptime.

@@ -78,8 +78,8 @@ const TALK_PRIORITY: i32 = -1;
 /// The id of the exchange that carries [`Lane::Talk`]. Ordinary exchanges have random ids, and none ever has this one.
 const TALK_EXCHANGE: u64 = u64::MAX;
 
-/// The id of the exchange that carries the messages of `relay.rs`, from wire level 23. The server uses the two ids
-/// between this and `URGENT_EXCHANGE`.
+/// The id of the *relay exchange*, which carries the messages of `relay.rs`, from wire level 23. The server uses the
+/// two ids between this and `URGENT_EXCHANGE`, the exchange for the frames that a client's write waits for.
 const RELAY_EXCHANGE: u64 = URGENT_EXCHANGE - 3;
 /// The queue capacity of the relay exchange: 80 ms at 50 Mbit/s. A full queue drops packets, which the relayed QUIC
 /// connections take as congestion, and slow down.
@@ -101,7 +101,6 @@ pub(super) struct Link {
     pub(super) level: u8,
     /// When the link came up.
     pub(super) up_since: Instant,
-    /// The peer's uptime at the handshake.
     peer_uptime_at_handshake: Duration,
     pub(super) connection: Connection,
     /// The peer's own address, even if the link is relayed.
@@ -430,7 +429,6 @@ impl Link {
             log::debug!("no priority for pushes to {}: {error}", self.name);
         }
         reader.set_frame_bytes_max(net.limits().push_frame_bytes_max);
-        // An `non_owning` handle does not keep the node open, so these tasks do not prevent its shutdown.
         let (link, task_net) = (Arc::clone(self), net.non_owning());
         driver::spawn(async move {
             // The push stream lives as long as the link. A peer that finishes it is shutting down, and waits for this
@@ -562,8 +560,8 @@ impl Link {
             && self.connection.send_datagram(bytes).is_ok()
     }
 
-    /// Queues a frame in the exchange `id`, within a limit for all exchanges together and one for this exchange.
-    /// Neither limit applies while nothing is queued under it, so a single larger frame passes. Returns whether the
+    /// Queues a frame in the exchange `id`, within a limit for all exchanges together and one for this exchange. Each
+    /// limit is waived while the queues that it covers are empty, so a single larger frame passes. Returns whether the
     /// frame was queued.
     fn enqueue_within_limits(
         self: &Arc<Self>,
@@ -771,8 +769,8 @@ impl Link {
         }
     }
 
-    /// Reads frames and hands them to the handler until the stream or the connection ends. `exchange_id` is the id of the
-    /// stream's exchange, or `None` for the push stream.
+    /// Reads frames and hands them to the handler until the stream or the connection ends. `exchange_id` is `None` for
+    /// the push stream.
     ///
     /// # Errors
     /// Returns the close reason to send if the peer violated the protocol.

@@ -128,7 +128,6 @@ impl Net {
                 // This cannot fail, because `may_retry` returned true.
                 incoming.retry().ok();
             } else {
-                // An `non_owning` handle does not keep the node open.
                 let (net, handshake_count) = (self.non_owning(), Arc::clone(&handshake_count));
                 handshake_count.fetch_add(1, Ordering::Relaxed);
                 driver::spawn(async move {
@@ -257,9 +256,9 @@ impl Net {
         self.resolve_duplicate_identity(&link).await?;
         let is_peer_empty = peer_hello.hello.cluster_info.as_ref().is_some_and(|info| info.empty);
         if is_peer_empty && was_empty && !self.is_empty() {
-            // A node is empty while it has no data and no members, and an empty node adopts its peer's cluster ID. Both
-            // hellos said "empty", but this node has joined a cluster since it sent its own. Reconnect, so that the
-            // peer gets a current hello and adopts that cluster's ID too.
+            // A node is *empty* while it has no data and no members, and an empty node adopts the cluster ID of a peer
+            // that is not. Both hellos said "empty", but this node has joined a cluster since it sent its hello.
+            // Reconnect, so that the peer gets a current hello and adopts that cluster's ID too.
             let reason = "joined a cluster; reconnecting";
             connection.close(CloseCode::Replaced.number(), reason.as_bytes());
             return Ok(ConnectOutcome::Lost(reason.to_owned()));
@@ -326,7 +325,7 @@ impl Net {
         Ok(peer_hello)
     }
 
-    /// Encodes this node's hello. `has_link` says whether this node has a link to the receiver.
+    /// Encodes this node's hello. `has_link` refers to a link to the receiver.
     fn encode_hello(&self, has_link: bool) -> Bytes {
         Hello {
             cluster: self.cluster().to_owned(),

@@ -414,7 +414,7 @@ impl Net {
         self.inner.links.read().values().map(|link| (link.peer, link.address)).collect()
     }
 
-    /// Like [`Self::peer_addresses`], with the scope ids that dialling a link-local address needs.
+    /// Like `peer_addresses`, with the scope ids that dialling a link-local address needs.
     pub(crate) fn dialable_addresses(&self) -> Vec<(NodeId, SocketAddr)> {
         let address = |link: &Link| match link.route {
             // A relayed link has a `route`. Its connection's remote address is made up, and cannot be dialled.

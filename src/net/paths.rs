@@ -42,8 +42,8 @@ pub(super) struct PathCost {
 }
 
 impl PathCost {
-    /// Whether this path has fewer hops than `other`. With equal hops, whether twice its round trip plus `ROUND_TRIP_GAIN_MIN` is
-    /// still below that of `other`.
+    /// Whether this path has fewer hops than `other`. With equal hops, whether `2 * round_trip + ROUND_TRIP_GAIN_MIN`
+    /// is below the round trip of `other`.
     pub(super) fn beats(self, other: Self) -> bool {
         (self.hops, 2 * self.round_trip + ROUND_TRIP_GAIN_MIN) < (other.hops, other.round_trip)
     }

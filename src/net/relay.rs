@@ -20,8 +20,9 @@
 //! round trip (`paths.rs`). To measure a route, A sends small probe packets along it, which C echoes. That needs wire
 //! level 25.
 //!
-//! A route through D cannot be faster than A's link to D. So A probes that route only if it would beat the current link
-//! with the round trip to D. If there is only one relay, or all relays are about equally far, no probes are sent.
+//! A route through D cannot be faster than A's link to D, so A's round trip to D is the route's best case. A probes the
+//! route only if that best case would beat the current link. D is then a *promising* relay. If there is only one relay,
+//! or all relays are about equally far, no probes are sent.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -60,8 +61,8 @@ const HOPS_MAX: u8 = 8;
 /// The limit on concurrent dial attempts, and separately on concurrent route comparisons: enough for a classroom.
 const CONCURRENT_TASKS_MAX: usize = 64;
 /// How many series of probes a route gets each time that it appears in its relay's peer list. One slow probe ends a
-/// series. After the last series, the route has to wait for the relay's next list, and that query is queued behind
-/// those for all other peers.
+/// series. After the last series, the route has to wait for the relay's next list, and the query for that list is
+/// queued behind the queries to all other peers.
 const PROBE_SERIES_PER_PEER_LIST: usize = 3;
 /// A sum of ids that matches no node's, which forces an answer to a `Frame::Ask`.
 const FORCE_ANSWER_ID_SUM: u128 = 0;
@@ -92,7 +93,7 @@ pub(super) struct Relays {
     /// The nodes that are being dialled, each with its route's hop count.
     dial_attempts: Mutex<BTreeSet<(NodeId, u8)>>,
     /// The routes that are being probed to replace an existing link, as (that link's peer, relay). They do not count
-    /// against the limit on attempts.
+    /// against the limit on dial attempts.
     route_comparisons: Mutex<BTreeSet<(NodeId, NodeId)>>,
     /// The peers whose relayed link recently closed because the link to its relay ended, and when. They are redialled
     /// sooner than new members.
@@ -199,7 +200,7 @@ impl Net {
         }
     }
 
-    /// Closes the relayed links that ran over the link `closed_link`.
+    /// Closes the relayed links that ran over `closed_link`.
     pub(super) fn close_links_relayed_over(&self, closed_link: &Arc<Link>) {
         let is_carried =
             |it: &RelayRoute| std::ptr::addr_eq(it.carrier.as_ptr(), Arc::as_ptr(closed_link));

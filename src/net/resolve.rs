@@ -27,7 +27,6 @@ impl Net {
         if let Ok(ip) = host.parse::<IpAddr>() {
             self.dial((ip, port).into());
         } else {
-            // `non_owning` is a handle that does not keep the node open.
             task::spawn(self.non_owning().keep_resolved(host.to_owned(), port));
         }
     }
@@ -83,7 +82,7 @@ impl Net {
     }
 
     /// Changes a name's `seeds` to the addresses `found`, here and in the table of addresses to dial. Several names may
-    /// resolve to one address, so the table counts references, which `add_resolved_seed` adds and `release_resolved_seed` removes.
+    /// resolve to one address, so the table counts references.
     fn replace_seeds(&self, seeds: &mut BTreeSet<SocketAddr>, found: &BTreeSet<SocketAddr>) {
         for stale in &*seeds - found {
             let is_linked = self.peer_linked_at(stale).is_some();

@@ -43,8 +43,8 @@ use crate::task;
 const KERNEL_BUFFER_BYTES: usize = 2 << 20;
 
 /// The most bytes that the kernel coalesces into one buffer (GRO). quinn allocates many receive buffers, each with room
-/// for `max_receive_segments` packets of the maximum size. That count is therefore capped to what fits into this size.
-/// Otherwise the buffers would total 13 MB, which gradually becomes resident.
+/// for `max_receive_segments` packets of the maximum size. So `max_receive_segments` is capped to the packets that fill
+/// this size. Otherwise the buffers would total 13 MB, which gradually becomes resident.
 const COALESCED_BYTES_MAX: usize = 64 << 10;
 
 /// How long sending pauses after the kernel has refused a packet.

@@ -44,7 +44,7 @@ pub(crate) struct Trial {
     pub(crate) layout: Option<Layout>,
     /// What the node's data directory records about its cluster.
     pub(crate) membership: Membership,
-    /// Whether the node runs with `--merge`, and so accepts a peer of any cluster.
+    /// Set by `--merge`.
     pub(crate) accepts_any_cluster: bool,
 }
 

@@ -30,7 +30,8 @@ const KEEP_ALIVE: Duration = Duration::from_millis(2500);
 /// How many of a node's links use `IDLE_TIMEOUT` and `KEEP_ALIVE` unscaled. Further links are pinged less often,
 /// because ping traffic grows with the square of the cluster's size.
 const LINKS_PINGED_OFTEN: usize = 16;
-/// Further links multiply both times by this factor. The failure detector has its own probes, so it is not slowed down.
+/// Further links multiply `IDLE_TIMEOUT` and `KEEP_ALIVE` by this factor. The failure detector has its own probes, so
+/// it is not slowed down.
 const FURTHER_LINKS_IDLE_FACTOR: u32 = 4;
 /// The round trip assumed before the first measurement. Handshake packets count as lost after three times this, which
 /// must exceed the round trip of the slowest profile (200 ms).

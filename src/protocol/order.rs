@@ -25,7 +25,7 @@ pub(crate) enum Access {
     Set,
     /// Any other write.
     Write,
-    /// `WATCH`, which reads the versions of its keys.
+    /// `WATCH`, which reads the watch hashes of its keys.
     Watch,
     /// `EXEC`, with the commands that were queued since `MULTI`.
     Transaction,
@@ -89,8 +89,8 @@ pub(crate) struct InFlightTasks {
 }
 
 impl Access {
-    /// Classifies a command by its row in the command table, before its task is built. A `Read` may turn out to be a
-    /// [`Self::NamedKeysRead`], and a `Write` a [`Self::Set`], which does not change when the task may start.
+    /// Classifies a command by its row in the command table, before its task is built. An `OtherRead` may turn out to
+    /// be a `NamedKeysRead`, and a `Write` a [`Self::Set`], which does not change when the task may start.
     #[inline]
     pub(crate) fn of_command(command: &Command) -> Self {
         match command.verb {
@@ -161,7 +161,7 @@ impl InFlightTasks {
             Path::Queue => first_lock_id == lock_id && (first.is_write() || !access.is_write()),
             // Each shard gets its tasks as one run, so they keep their order. There are two exceptions. After a
             // transaction with a `SELECT`, only its outcome says which database the next task uses. And `EXEC` needs
-            // the versions that `WATCH` reads.
+            // the watch hashes that `WATCH` reads.
             Path::Route => !(self.has_select || self.has_watch && access == Access::Transaction),
         });
         let has_watch = self.has_watch || access == Access::Watch;

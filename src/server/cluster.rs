@@ -185,6 +185,7 @@ impl Cluster {
         dot: Dot,
         within: Duration,
     ) -> Option<Instant> {
+        // `Hold` waits until the member has the write.
         self.call_timed(peer, shard, Command::Hold(dot, within)).await.arrived_at()
     }
 

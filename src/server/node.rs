@@ -131,7 +131,7 @@ impl Node {
         let host = Arc::new(host.map_err(StartError::Random)?);
         let mut output = Output::default();
         shard.launch(host.now(), launch, &mut output);
-        // `Guarded` is the state behind a replica's lock. Only the data shards of a partitioned cluster set `placed`.
+        // `Guarded` is the state behind a replica's lock.
         let home = Guarded { shard, output, data_shard: None };
         let sampler = Sampler::new(!options.skips_sampling);
         let replicas = Arc::new(Replicas::new(host, home, durable, sampler));
@@ -146,8 +146,8 @@ impl Node {
                     (Arc::new(Unpartitioned(Arc::clone(&replicas))), Arc::new(single), None)
                 }
                 Some(layout) => {
-                    // `requested_mode` is the mode that this node requests for the data shards, like `--consistency`. Eventual
-                    // mode in `NodeConfig` may be just the default, so it counts as a request only if `options` has it.
+                    // The mode that this node requests for the data shards, like `--consistency`. Eventual mode in
+                    // `NodeConfig` may be just the default, so it counts as a request only if `options` has it.
                     let requested_mode = options
                         .consistency
                         .or(Some(consistency).filter(|mode| *mode == Mode::Strong));
@@ -201,8 +201,7 @@ impl Node {
         task::spawn_blocking(move || {
             node.0.cluster_file.close();
             node.admin().conflict_file.close();
-            // Journal a clean shutdown of each data shard (`placed`), and then of the home shard, which closes the
-            // journal.
+            // Journal a clean shutdown of each data shard, and then of the home shard, which closes the journal.
             node.replicas().all_but_home().iter().for_each(|replica| replica.record_shutdown());
             node.home().shut_down_journal();
         })
@@ -317,7 +316,7 @@ fn check_secret(config: &NodeConfig, cluster_record: &ClusterRecord) -> Result<(
     Ok(())
 }
 
-/// Recovers the shards from the data directory. Without one, creates an empty home shard for the `wanted_layout` layout.
+/// Recovers the shards from the data directory. Without one, creates an empty home shard for `wanted_layout`.
 async fn load_shards(
     mut config: NodeConfig,
     wanted_layout: Option<Layout>,

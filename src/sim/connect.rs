@@ -1,9 +1,9 @@
 //! Opens and closes the connections between simulated nodes.
 //!
 //! Two nodes that can reach each other dial, and are connected after a short delay. A connection is *stuck* while its
-//! link is cut or one end is paused. If that lasts for `Plan::detection`, the connection closes, as by QUIC's idle
-//! timeout. The two ends notice at slightly different times. A restarted node's new connection replaces the old one,
-//! whose loss its peers may not have noticed.
+//! link is cut or one end is paused. If it stays stuck for the failure detection delay (`Plan::detection`), it closes,
+//! as by QUIC's idle timeout. The two ends notice at slightly different times. A restarted node's new connection
+//! replaces the old one, whose loss its peers may not have noticed.
 //!
 //! A pair's connections are numbered from 1. The network knows the real connection, and each node records in
 //! `Machine::believed_connections` the number that it believes to be up, or 0 for none.

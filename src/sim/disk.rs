@@ -96,7 +96,7 @@ impl Disk {
         self.truncate(self.copy_end.unwrap_or(self.end()));
     }
 
-    /// Replays the frames before position `end`, and returns the recovered state of each shard that is `is_wanted`.
+    /// Replays the frames before position `end`, and returns the recovered state of each shard that `is_wanted`.
     pub(super) fn recover(
         &self,
         end: usize,

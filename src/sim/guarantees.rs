@@ -269,10 +269,11 @@ impl GuaranteeChecker {
         Ok(())
     }
 
-    /// Records which pending marks are settled now that the request `served_request` has succeeded.
+    /// Records which pending marks are settled now that `served_request` has succeeded.
     fn settle_marks(&mut self, world: &World, served_request: Request) {
         self.isolated_nodes.remove(&served_request.node);
         for isolation in self.isolated_nodes.values_mut() {
+            // `detection` is the time after which the other nodes must have noticed the isolation.
             if served_request.sent_at > isolation.since + world.plan().detection {
                 isolation.others_served_at.get_or_insert(world.now());
             }

@@ -218,8 +218,8 @@ impl Replica {
         self.shard.config().shard
     }
 
-    /// Calls `run` with the agent, if there is one. Its `ReplicaContext` argument lends the agent the shard, the output and the
-    /// time.
+    /// Calls `run` with the agent, if there is one. Its `ReplicaContext` argument lends the agent the shard, the output
+    /// and the time.
     fn with_agent<T>(
         &mut self,
         now: Time,
@@ -242,8 +242,8 @@ impl Replica {
 }
 
 impl HostContext<'_> {
-    /// Starts the replicas whose records are in the journal. Then creates, empty, those that the node must have and
-    /// still lacks: the ones that a fixed placement table assigns to it, or without such a table the home replica.
+    /// Starts the replicas whose records are in the journal. Then creates, empty, the replicas that the node must have
+    /// and still lacks: those that a fixed placement table assigns to it, or without such a table the home replica.
     pub(super) fn start(&mut self) {
         let (setup, id) = (self.setup, id_of(self.host.node_index));
         self.host.partition = setup.layout.map(|layout| Box::new(self.new_partition(layout)));
@@ -322,9 +322,10 @@ impl HostContext<'_> {
 
     /// Treats the links to all of `ids` as up and past their handshakes. This keeps the start of a large cluster cheap.
     pub(super) fn assume_links(&mut self, ids: Arc<Vec<NodeId>>, round_trip: Duration) {
-        // `transfers` normally learns of a link only when this node first sends a large value over it (`World::offer_frame`).
-        // But the receivers of a striped value also forward its stripes to each other, and must know their links before
-        // that. A value for more than `STRIPES_MAX` receivers is never striped, so a larger cluster can skip this.
+        // `transfers` normally learns of a link only when this node first sends a large value over it
+        // (`World::offer_frame`). But the receivers of a striped value also forward its stripes to each other, perhaps
+        // before they have sent any value, so they must know their links from the start. A value for more than
+        // `STRIPES_MAX` receivers is never striped, so a larger cluster can skip this.
         if ids.len() <= STRIPES_MAX + 1 {
             for peer in ids.iter().filter(|it| **it != id_of(self.host.node_index)) {
                 self.host.transfers.assume_old_link(
@@ -494,7 +495,6 @@ impl HostContext<'_> {
             }
         };
         shard.use_transfers(&self.host.transfers);
-        // Makes the shard keep a record of each write that loses a conflict.
         shard.enable_loss_records();
         let mut agent = None;
         if let Some(partition) = self.host.partition.as_ref().filter(|_| id != CONTROL) {
@@ -559,7 +559,8 @@ impl HostContext<'_> {
             self.disk.append(shard, append);
             replica.journal_position = self.disk.end();
         }
-        // `append.awaited` means that the records include a write of this node. A `Defect` is an injected bug.
+        // `append.awaited` means that the records include a write of this node, and `append.urgent` that they need a
+        // sync at once. A `Defect` is an injected bug.
         let replies_await_sync = append.awaited
             && self.plan.settings.durability == Durability::Always
             && !setup.has_defect(Defect::AcknowledgesUnsynced);

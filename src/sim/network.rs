@@ -2,9 +2,9 @@
 //!
 //! In this file, a *link* is one direction between two nodes. The plan's link profile decides whether each packet is
 //! delayed or dropped ([`LinkState::fate`], the same function that real nodes' emulated sockets use), and the plan's
-//! acts can cut the link. A *connection* uses both links of a pair. A cut that outlasts `Plan::detection` closes it, as
-//! QUIC's idle timeout does, and the nodes reconnect once both directions work. While the connection lasts, messages on
-//! a cut link are lost or retransmitted; see [`Delivery`].
+//! acts can cut the link. A *connection* uses both links of a pair. A cut that outlasts the failure detection delay
+//! (`Plan::detection`) closes the connection, as QUIC's idle timeout does, and the nodes reconnect once both directions
+//! work. While the connection lasts, messages on a cut link are lost or retransmitted; see [`Delivery`].
 //!
 //! Invariant: as with a real transport, a message reaches only the incarnation of its receiver that it was sent to.
 
@@ -92,7 +92,8 @@ pub(super) struct Network {
     links: Sparse<Option<LinkState>>,
     /// The extra delay that each node adds to its links, in each direction.
     extra_delays: Vec<Duration>,
-    /// Each node's transport statistics per peer, since they were last taken. Empty if links are not measured.
+    /// Each node's *readings*, its transport statistics per peer, since they were last taken. Empty if links are not
+    /// measured.
     readings: Vec<BTreeMap<usize, Reading>>,
     /// Whether the plan has cut a link, by `link_index`.
     is_cut_by_plan: Sparse<bool>,
@@ -159,8 +160,8 @@ impl Network {
         self.readings.get_mut(node).map(std::mem::take).unwrap_or_default()
     }
 
-    /// Connects all pairs, with connection number 1. It is used only if all links have the same, steady latency. They
-    /// therefore need no measuring, and this turns off their transport statistics (`readings`).
+    /// Connects all pairs, with connection number 1. It is used only if all links have the same, steady latency. Such
+    /// links need no measuring, so this also turns off `readings`.
     pub(super) fn connect_all(&mut self) {
         self.readings.clear();
         self.pairs.fill(PairState { connection_number: 1, is_connected: true, stuck_since: None });

@@ -3,6 +3,9 @@
 //!
 //! A plan is generated from a seed before the run begins (`scenario`) or built directly (`experiment`, tests). It
 //! determines the whole run, so it also reproduces it. Nodes are identified by their index.
+//!
+//! Most acts have a fixed time. The time of a mode switch's steps is not known in advance, so a plan may also have
+//! *triggers* (`Turn`): acts that begin when a given message of a switch arrives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +20,8 @@ use crate::protocol::operation::Mode;
 use crate::protocol::profile::{Link, Profile};
 use crate::protocol::strong::StrongMessage;
 
-/// How long a connection over a dead link lasts before its ends notice, without a failure detector.
+/// The default of `Plan::detection`: how long a connection over a dead link lasts before its ends notice, if they have
+/// no failure detector.
 pub const DETECTION_DEFAULT: Duration = Duration::from_secs(8);
 
 /// The complete description of a run.
@@ -44,7 +48,7 @@ pub struct Plan {
     pub warm_up: Duration,
     /// The acts with their times. Acts with equal times run in the order of this list.
     pub acts: Vec<(Duration, Act)>,
-    /// The fault triggers: acts that are started by a step of a mode switch rather than by time.
+    /// The triggers: acts that are started by a step of a mode switch rather than by time.
     pub turns: Vec<Turn>,
     /// When the faults end and all links become healthy. [`Duration::MAX`] is never.
     pub faults_end: Duration,
@@ -188,7 +192,8 @@ pub enum ClientRequest {
     SetAll(Vec<(Vec<u8>, Vec<u8>)>),
     /// Delete keys as one write.
     Delete(Vec<Vec<u8>>),
-    /// Ask this peer whether it holds everything that the client's node has written so far.
+    /// Ask the peer with this index whether it holds everything that the client's node has written so far, as `WAIT`
+    /// does.
     Ask(usize),
     /// Read a string.
     Get(Vec<u8>),
@@ -352,7 +357,8 @@ impl ClientRequest {
     }
 }
 
-/// A fault trigger: acts that run once, when a mode switch reaches a step.
+/// A trigger: acts that run once, when a mode switch reaches a step. For example, with `Step::Fence`, a `count` of 2
+/// and `Whom::Member`, `Act::Crash(0)` crashes the member that receives the second `Fence` message.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Turn {
     /// The step that triggers it.

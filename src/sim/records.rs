@@ -1,7 +1,7 @@
 //! Records the simulated clients' requests on string keys and their replies, for the checkers.
 //!
 //! `Records` is the history of a run, with one `Record` for each key of each request. `ExcusedWrites` tells which
-//! acknowledged writes may be missing from the data, because a replica has set them aside.
+//! acknowledged writes may be missing from the data, because a replica has set them aside as orphans.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,9 +35,9 @@ pub(super) struct Record {
     pub(super) error: Option<String>,
     /// Whether the write's last copy was lost in a crash or with a disk, in a way that the durability setting allows.
     pub(super) is_lost_in_crash: bool,
-    /// The period of strong mode that served the request, in a cluster that switches modes. A period lasts from one
-    /// eventual epoch to the next, and is identified by the first of the two (see `periods`). It is `None` if eventual
-    /// mode may have served the request, and in a cluster that never switches.
+    /// In a cluster that switches modes, the period of strong mode that served the request. A period is identified by
+    /// the eventual epoch before it (see `periods`). It is `None` if eventual mode may have served the request, and in
+    /// a cluster that never switches.
     pub(super) period: Option<Epoch>,
 }
 
@@ -81,7 +81,7 @@ impl ExcusedWrites {
             }
             // `seen` lists the writes that the orphan overwrote. If this replica has never merged one of them, that
             // write is lost with the orphan. A merged write is normally in the version vector. But a fold removes
-            // finished origins from the vector, and `is_folded` answers for those.
+            // finished origins from the vector, and `is_folded` answers for their writes.
             let is_lost =
                 |dot: &Dot| !shard.vector().contains(*dot) && !shard.state().is_folded(*dot);
             for dot in orphan.cell.seen.iter().filter(is_lost).chain([orphan.dot]) {

@@ -1,7 +1,7 @@
 //! Converts simulated clients' commands to tasks, and decodes their replies.
 //!
-//! A `Command` is what a client means to do. It becomes `PreparedCommand`, the arguments that are really sent, and those go
-//! through the Redis listener's parser. In a checked run a command may be *wrapped* in an equivalent script or
+//! A `Command` is what a client means to do. It becomes a `PreparedCommand`, the arguments that are really sent, and
+//! those go through the Redis listener's parser. In a checked run a command may be *wrapped* in an equivalent script or
 //! transaction, so every checker also covers those forms without special handling. `ReplyFormat` undoes the wrapping in
 //! the reply.
 
@@ -45,7 +45,7 @@ static SET_ABSENT: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
-/// Keys, and the versions that `WATCH` has read.
+/// Keys, each with the hash that `WATCH` returned for it.
 pub(super) type WatchedKeys = Vec<(&'static str, Version)>;
 
 /// A Redis command, its name first.
@@ -250,7 +250,8 @@ impl Command {
 impl PreparedCommand {
     /// Parses the command into a task. Returns `None` if an argument is invalid.
     pub(super) fn task(&self, wall: WallTime) -> Option<Task<'_>> {
-        // `WATCH` is a connection command, which the parser leaves to the listener. Its task reads the keys' versions.
+        // `WATCH` is a connection command, which the parser leaves to the listener. Its task reads the keys' watch
+        // hashes (`Keys::Versions`).
         if let [call] = &self.calls[..]
             && call.arguments().iter().next() == Some(b"WATCH")
         {
@@ -279,9 +280,10 @@ impl PreparedCommand {
 }
 
 impl ReplyFormat {
-    /// Decodes a reply. Returns the reply that the unwrapped command would have got, in the public API's form, and what
-    /// the client understands of it.
+    /// Decodes a reply, and returns it in two forms. The `Reply` is for the public API, and is what the command would
+    /// have got without wrapping. The `ClientReply` is for the checkers.
     pub(super) fn decode(self, reply: Reply) -> (Reply, Option<ClientReply>) {
+        // `Operated` means that the task ran. Every other variant is a failure.
         let Reply::Operated { answer, written } = reply else {
             let decoded = match &reply {
                 Reply::Refused(Refusal::Unknown) => ClientReply::Unknown,

@@ -28,7 +28,7 @@ use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 
-/// A warm-up that outlasts any run, so that only [`Rig::begin_profile`] starts the link profile's timeline.
+/// A warm-up that outlasts any run, so that only `Rig::begin_profile` starts the link profile's timeline.
 const ENDLESS_WARM_UP: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// How long real nodes' failure detector takes to declare a silent peer down, without any allowance for slow links.
@@ -40,7 +40,7 @@ pub(crate) struct RigOptions {
     pub(crate) layout: Option<Layout>,
     /// The pattern in which writes are pushed between nodes.
     pub(crate) overlay: Overlay,
-    /// How many nodes start at once.
+    /// How many nodes start at the beginning.
     pub(crate) initial_members: usize,
     /// Whether nodes will be started later, which needs disks and a roster.
     pub(crate) starts_nodes_later: bool,

@@ -2,8 +2,8 @@
 //!
 //! A scenario fixes the kinds of fault. The seed decides everything else: the number of nodes, the gossip strategy, the
 //! links' latency, the writes, and the times of the faults. All of it is drawn into a [`Plan`] before the run, mostly
-//! as timed `Act`s: clients' requests (`Act::Ask`), faults and repairs. Faults and load end at `faults_end`, after
-//! which the cluster must converge and become idle.
+//! as timed `Act`s: clients' requests (`Act::Ask`), graceful shutdowns (`Act::End`), faults and repairs. Faults and
+//! load end at `faults_end`, after which the cluster must converge and become idle.
 
 mod deadlines;
 mod deletion;
@@ -187,7 +187,7 @@ struct PlanBuilder {
 /// The size and the mix of a random load of `SET`, `MSET` and `DEL`.
 #[derive(Clone, Copy)]
 struct Load {
-    /// The number of requests or pipelines.
+    /// The number of pipelines. Most of them have a single request.
     pipeline_count: usize,
     /// The number of distinct keys.
     key_count: usize,

@@ -127,7 +127,7 @@ pub(super) struct Resend {
     pub(super) packet_bytes: usize,
     /// The latest arrival time of the message's packets that were not lost.
     pub(super) last_arrival_at: Time,
-    /// How often those packets have been sent.
+    /// How often the missing packets have been sent.
     pub(super) attempts: u32,
 }
 
@@ -137,8 +137,8 @@ pub(super) struct StreamKey {
     pub(super) from: u32,
     pub(super) to: u32,
     pub(super) connection: u32,
-    /// The gossip round that the stream belongs to. `None` is the stream of pushes, and the id `u64::MAX` that of
-    /// votes.
+    /// The gossip round that the stream belongs to. `None` is the stream of pushes, and the made-up round id `u64::MAX`
+    /// is the stream of consensus votes.
     pub(super) round: Option<RoundId>,
 }
 

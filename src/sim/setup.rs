@@ -64,7 +64,7 @@ pub(super) struct Setup {
     pub(super) fold_interval: Option<Duration>,
     /// `--backlog-size`.
     pub(super) backlog_size: Option<usize>,
-    /// `--conditional-writes local`.
+    /// Whether eventual mode evaluates conditional writes on local data, as with `--conditional-writes local`.
     pub(super) decides_locally: bool,
     /// Whether some reads are marked as following an unanswered write of the same client. In strong mode such a read
     /// goes through the log, so this exercises that path. It affects the reads whose token is a multiple of 4, if they
@@ -82,7 +82,7 @@ pub(super) struct Setup {
     /// paused. After a pause of at least `CLOCK_STOP_MIN` they stay behind by that time. After a shorter one they catch
     /// up.
     pub(super) virtual_machine_node: Option<usize>,
-    /// Changes of a node's extra link delay, as (time, node, delay). They last until the faults end.
+    /// Changes of a node's extra link delay, as (time, node, delay). Extra delays end when the faults end.
     pub(super) delay_changes: Vec<(Duration, usize, Duration)>,
     /// Which peers a node sends its writes to, in an experiment of `quorumor compare`. If it is set, data shards also
     /// emit an event for each write that becomes visible.
@@ -194,7 +194,7 @@ impl Setup {
         self.wrong_clock = (self.is_always_strong && plan.seed % 2 == 1).then_some((node, error));
     }
 
-    /// Whether a pause stops a node's clocks, which earlier pauses have already left behind by `lag`.
+    /// Whether a pause stops a node's clocks. `lag` is how far earlier pauses have already left them behind.
     pub(super) fn stops_clocks(&self, node: usize, lag: Duration) -> bool {
         self.virtual_machine_node == Some(node) && lag < CLOCK_LAG_MAX
     }

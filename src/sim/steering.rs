@@ -59,8 +59,8 @@ impl World {
         hosts.flat_map(|(node, host)| host.data_shards().map(move |(id, shard)| (node, id, shard)))
     }
 
-    /// Like `data_replicas`, without those that the placement table no longer lists. A node keeps such a replica until its
-    /// orphans are dismissed.
+    /// Like `data_replicas`, without those that the placement table no longer lists. A node keeps such a replica until
+    /// its orphans are dismissed.
     pub(super) fn listed_replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
         self.data_replicas().filter(|(node, id, _)| {
             let stored = self.host(*node).map(|host| host.stored_table()).unwrap_or_default();

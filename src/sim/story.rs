@@ -223,6 +223,8 @@ impl Story {
                 let relay = if relay.is_some() { ", to be passed on" } else { "" };
                 format!("a push of {}{relay}", self.describe_writes(writes))
             }
+            // A round's opening always has the hash of the sender's version vector, and may have the vector itself
+            // (`digest`).
             Message::Open { digest, wish: direction, .. } => {
                 let digest = if digest.is_some() { " and the digest" } else { "" };
                 let direction = describe_direction(direction.take, direction.give);

@@ -80,8 +80,8 @@ pub(super) struct StrongChecker {
 
 impl StrongChecker {
     pub(super) fn new(world: &World) -> Self {
-        // `count` reports a switch for each two consecutive epochs. A cluster that starts strong enters its first
-        // strong epoch without a switch, so leave out epoch 0 for it.
+        // `count` reports a switch for each two consecutive epochs. A cluster that starts in strong mode (`starts`)
+        // enters its first strong epoch without a switch, so leave out epoch 0 for it.
         let starts_strong = world.plan().settings.strong.is_some_and(|strong| strong.starts);
         let begun_epochs = if starts_strong { BTreeSet::new() } else { BTreeSet::from([0]) };
         Self { begun_epochs, ..Self::default() }
@@ -239,8 +239,8 @@ impl Trial<'_, StrongChecker> {
             return Ok(());
         };
         let node = Some(record.operation.client);
-        // If the cluster is always strong, `check_history` checks all replies at the end. Only the refusal that a
-        // command needs strong mode is caught here, since such a cluster must never give it.
+        // If the cluster is always strong, `check_history` checks all replies at the end. Only `NeedsStrong` is caught
+        // here, since such a cluster must never give that reply.
         if self.world.setup.is_always_strong {
             return match reply {
                 ClientReply::NeedsStrong => {
@@ -286,8 +286,8 @@ impl Trial<'_, StrongChecker> {
             return true;
         }
         // An eventual read is compared with the reader's current version vector, which is fair only if the read was
-        // answered at once. A read that had to wait is released together with other requests. If later writes are among
-        // those, the vector now includes writes that the read could not see.
+        // answered at once. Suppose that a read had to wait, and is released in the same step as a write that came
+        // after it. The vector then includes that write, although the read could not see it.
         let was_answered_at_once = sent_at == self.world.now();
         let status = shard.strong_status();
         let is_in_newest_epoch =
@@ -331,8 +331,8 @@ impl Trial<'_, StrongChecker> {
         }
     }
 
-    /// Returns the orphans of all running nodes. If no member can have been left out, returns none, because an orphan
-    /// is then no excuse for a missing write.
+    /// Returns the writes that the running nodes' orphans excuse. If no member can have been left out, returns none,
+    /// because an orphan is then no excuse for a missing write.
     fn excused_writes(&self) -> ExcusedWrites {
         let shards = self.world.shards().filter(|_| !self.checker.excluded_members.is_empty());
         ExcusedWrites::from_orphans(&self.world.setup, shards.map(|(_, shard)| shard))

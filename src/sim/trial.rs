@@ -265,7 +265,7 @@ impl<C: TrialChecker> Trial<'_, C> {
         self.story.is_some()
     }
 
-    /// Returns a violation that `check_name` has found now, with the description `what`.
+    /// Returns a violation that the check `check_name` has found now, with the description `what`.
     pub(super) fn new_fault(
         &self,
         node: Option<usize>,
@@ -286,8 +286,9 @@ impl TrialChecker for Checks {
         // times.
         let rounds = u32::try_from(4 * plan.nodes + 20).unwrap_or(u32::MAX);
         let (interval, all_pairs_time) = (plan.settings.interval, plan.settings.interval * rounds);
-        // Allow for reconnections, and for stalled exchanges to time out (`PATIENCE`). If all nodes resync at once,
-        // none can send a full copy, and they stop waiting for one only after `LONELY_MAX`.
+        // Allow for reconnections (`detection` is how long a dead link takes to time out), and for stalled exchanges to
+        // time out (`PATIENCE`). If all nodes resync at once, none can send a full copy, and they stop waiting for one
+        // only after `LONELY_MAX`.
         let timeout = plan.detection * 3 + PATIENCE * 3 + LONELY_MAX + all_pairs_time;
         // An expired key is kept for `GRACE`. The members then need a few more messages to agree that it may be purged.
         let purge_time =

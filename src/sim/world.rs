@@ -4,8 +4,8 @@
 //! drives it one step at a time: [`World::next`] advances time to the next event and returns it, and [`World::perform`]
 //! executes it. Between the two, checkers can inspect all state.
 //!
-//! The world owns the clock, the network and the machines (`Machine`), which are identified by their index. A machine has
-//! a disk. While it runs it also has a `Host`, the simulated process with its replicas.
+//! The world owns the clock, the network and one `Machine` for each node. Nodes are identified by their index. A
+//! machine has a disk. While it runs it also has a `Host`, the simulated process with its replicas.
 //!
 //! A world with a *layout* is a partitioned cluster (`--shards`). The public methods call an event a `Happening`.
 //! Within the simulator, `SimEvent` adds routed messages and the timers of simulated clients and operators.
@@ -49,8 +49,8 @@ const WAKE_INTERVAL_MIN: Duration = Duration::from_micros(20);
 const FAULTS_END_ACT: u32 = u32::MAX;
 
 /// Some pauses also stop a node's clocks, as when a virtual machine is suspended. After such a pause the clocks stay
-/// behind if it lasted at least this long, and otherwise they catch up. The protocol puts a lag of up to 50 ms plus a
-/// round trip down to clock skew, so it could not be expected to detect a much shorter one.
+/// behind if it lasted at least this long, and otherwise they catch up. The reason is that the protocol treats a lag of
+/// up to 50 ms plus a round trip as clock skew, so it could not be expected to detect a much shorter stop.
 pub(super) const CLOCK_STOP_MIN: Duration = Duration::from_millis(200);
 
 /// A message that was handed to the network, kept for the trace.
@@ -270,7 +270,8 @@ impl World {
         are_all_ready && summaries.all(|summary| Some(summary) == first)
     }
 
-    /// Whether no running node has a tombstone or a key with a TTL left, unless it keeps a backlog.
+    /// Whether every running node has dropped all its tombstones and keys with a TTL. A node that keeps a backlog is
+    /// exempt.
     pub fn has_collected(&self) -> bool {
         let uncollected = |store: &Store| store.tombstones() + store.keys_with_deadline();
         self.shards().all(|(_, shard)| uncollected(shard.store()) == 0 || keeps_backlog(shard))

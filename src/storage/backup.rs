@@ -5,7 +5,7 @@
 //!
 //! | part | frame kind | payload |
 //! |---|---|---|
-//! | metadata | about | human-readable JSON: cluster, node, version, time |
+//! | metadata | metadata | human-readable JSON: cluster, node, version, time |
 //! | pieces | data | concatenated records; one *piece* is one such frame |
 //! | end | footer | the numbers of pieces, cells and bytes before it |
 //!
@@ -13,8 +13,8 @@
 //! that id and the frame's offset, so a frame from another backup or offset is invalid. A stream that ends before its
 //! footer is reported as truncated. Error messages call a frame a "chunk", and the footer the "trailer".
 //!
-//! [`BackupWriter`] encodes the stream, and [`BackupReader`] parses it from chunks of any size. Neither does I/O, and
-//! the reader keeps only the bytes that it has not parsed yet.
+//! [`BackupWriter`] encodes the stream, and [`BackupReader`] parses it, however the input is split. Neither does I/O,
+//! and the reader keeps only the bytes that it has not parsed yet.
 
 use crc32c::crc32c;
 
@@ -149,7 +149,7 @@ impl BackupWriter {
     }
 }
 
-/// Parses a backup incrementally, from chunks of any size.
+/// Parses a backup incrementally, from slices of any size.
 #[derive(Debug, Default)]
 pub struct BackupReader {
     /// The bytes that are not parsed yet.

@@ -7,9 +7,9 @@
 //! is detected. The number is 0 before the first segment.
 //!
 //! A directory is initialized in this order: `journal.blob` with 0, `format`, the caller's blobs, the first segment,
-//! and `journal.blob` with that segment's number. After a crash between any two steps, initialization resumes. A
-//! partial copy is refused instead. The order tells the two apart: a crash leaves no file without those that precede
-//! it, so a directory with a segment but no `format`, for example, is a partial copy.
+//! and `journal.blob` with that segment's number. After a crash between any two steps, initialization resumes, whereas
+//! a partial copy is refused. The order tells the two apart, because a crash never leaves a file without those that
+//! precede it. For example, a directory with a segment but no `format` is a partial copy.
 //!
 //! What must stay true: a foreign, incomplete or newer directory is refused before any of its data is changed, unless
 //! it is to be salvaged; see `salvage`. Only its lock file and leftover temporary files may have been touched by then.

@@ -138,7 +138,7 @@ pub(super) fn first_frame_bytes(buffer: &[u8]) -> usize {
     FRAME_HEADER_BYTES + (word & LENGTH_MASK) as usize
 }
 
-/// Completes a frame's header for its offset in a file: fills in the `synced_offset` offset and the header's checksum.
+/// Completes a frame's header for its offset in a file: fills in `synced_offset` and the header's checksum.
 pub(super) fn finish_header(frame: &mut [u8], salt: Salt, offset: u64, synced_offset: u32) {
     let (header, _) = frame.split_first_chunk_mut::<16>().expect("push has made a whole header");
     let (fields, crc) = header.split_first_chunk_mut::<12>().expect("12 of 16 bytes");
@@ -245,6 +245,7 @@ pub(super) struct FileHeader {
     pub(super) kind: FileKind,
     /// The id of the data directory, or a backup's random id.
     pub(super) directory_id: [u8; 16],
+    /// The number in the file's name, or 0 in a backup.
     pub(super) number: u64,
     /// Whether records were discarded just before this segment. Recovery then ignores this segment and all later ones,
     /// until a snapshot has made up for the missing records.
@@ -256,7 +257,9 @@ pub(super) struct FileHeader {
 /// Why the header of a file is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BadHeader {
+    /// The header is incomplete, or has a wrong checksum or wrong magic bytes.
     Damaged,
+    /// The file has this newer format version.
     Newer(u32),
     /// The file belongs to another directory, or has another number.
     WrongFile,

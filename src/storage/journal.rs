@@ -20,10 +20,10 @@
 //! ```
 //!
 //! In `Full`, `Failed` and `Closed`, appended records are discarded and counted. Consecutive discarded records are a
-//! *gap*, and recovery cannot use the records after it. So in `CatchingUp` records are written, but none counts as
-//! durable until a snapshot that began after the gap is complete. Then all do, including the discarded ones, because
-//! the snapshot contains their effects. A journal that was opened on a full disk and has discarded nothing goes from
-//! `Full` straight to `Open`.
+//! *gap*, and recovery cannot use the records after it. So in `CatchingUp` (unrelated to a replica's `CatchUp`) records
+//! are written, but none counts as durable until a snapshot that began after the gap is complete. Then all do,
+//! including the discarded ones, because the snapshot contains their effects. A journal that was opened on a full disk
+//! and has discarded nothing goes from `Full` straight to `Open`.
 //!
 //! The *gap count* rises whenever a journal that was writing records starts to discard them. A snapshot notes it at its
 //! start. If the count has changed by the snapshot's end, the snapshot may lack the effects of the newly discarded
@@ -143,7 +143,7 @@ impl State {
 #[derive(Clone)]
 pub struct Journal {
     pub(super) shared: Arc<Shared>,
-    /// Closes the journal when the last owning handle is dropped. It is `None` in a handle from `unguarded`.
+    /// Closes the journal when the last owning handle is dropped. It is `None` in a handle from `Journal::unguarded`.
     closer: Option<Arc<Closer>>,
 }
 
@@ -161,8 +161,8 @@ pub(super) struct Shared {
     pub(super) segment_begun: Event,
     /// The position up to which records are durable.
     pub(super) durable_position: AtomicU64,
-    /// The position up to which the written records are synced to disk. After a gap it runs ahead of `durable`, because
-    /// recovery could not use those records yet.
+    /// The position up to which the written records are synced to disk. After a gap it runs ahead of
+    /// `durable_position`, because recovery could not use those records yet.
     pub(super) synced_position: AtomicU64,
     pub(super) counters: Counters,
 }
@@ -472,7 +472,8 @@ impl Journal {
         })
     }
 
-    /// Returns how many more bytes must be free before the caller may add data. The journal accepts records regardless.
+    /// Returns how many more bytes of the disk must be free before the caller may add data. The caller enforces that,
+    /// and the journal accepts records regardless.
     #[inline]
     pub(crate) fn shortfall(&self) -> u64 {
         self.directory().snapshot_reserve().shortfall()

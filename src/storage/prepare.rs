@@ -127,7 +127,7 @@ impl Drop for Preparer {
 /// Returns the length of a new segment: at least `bytes_min`, and `usual_bytes` while space is ample.
 ///
 /// Some disk space is reserved for the next snapshot. If the segment would need that space, this fails as on a full
-/// disk. The exception is the segment that the journal begins in order to take that snapshot, which `purpose` tells.
+/// disk. The exception is `Purpose::Snapshot`, the segment that the journal begins in order to take that snapshot.
 pub(super) fn segment_length(
     directory: &Directory,
     number: u64,

@@ -2,7 +2,7 @@
 //!
 //! [`read`] changes nothing. It visits the newest snapshot and the segments (the journal's files) from its number on,
 //! in order. It returns a [`RepairPlan`] of the repairs that must precede any append: where to truncate a *torn tail*
-//! (a write that a power failure interrupted), which files are leftovers, and which segment comes next.
+//! (a write that a power failure interrupted), which files are obsolete, and which segment comes next.
 //! [`RepairPlan::apply`] performs them. After a crash in between, the next start arrives at the same plan. A *salvage*
 //! reads all files instead, skips what is unreadable, and repairs nothing.
 //!
@@ -280,6 +280,8 @@ impl Reader<'_> {
                 .any(|start| start < *number && first_missing_segment(segments, start).is_none());
             if !has_fallback {
                 // Without a fallback it is pointless to verify this snapshot first. The replay will find any damage.
+                // But if a newer snapshot is damaged and this one's segments are incomplete, report that damage as the
+                // cause.
                 return match newest_damage {
                     Some(error) if first_missing_segment(segments, *number).is_some() => Err(error),
                     _ => Ok(Some(*number)),
@@ -345,8 +347,8 @@ impl Reader<'_> {
         let path = self.directory.path().to_owned();
         let last = segments.last().copied().unwrap_or(0);
         let mut file = Vec::new();
-        // `last_with_records` is the last segment with a record. `unmarked_end` is the segment and offset at which the records stop
-        // without an end marker, as after a crash. No later segment may have records then.
+        // `unmarked_end` is the segment and offset at which the records stop without an end marker, as after a crash.
+        // No later segment may have records then.
         let mut last_with_records = None;
         let mut unmarked_end: Option<(u64, usize)> = None;
         let mut last_before_gap = last;
@@ -422,14 +424,14 @@ impl Reader<'_> {
         self.plan.unfinished_segment =
             unmarked_end.filter(|(number, _)| *number < self.plan.next_segment);
         debug_assert!(last_before_gap + 1 >= self.plan.next_segment, "no hole is left behind");
-        // Remove the later segments from the last one backwards, so that a crash leaves no hole. Segment `next_segment` is
-        // overwritten instead.
+        // Remove the later segments from the last one backwards, so that after a crash the remaining numbers are still
+        // consecutive. Segment `next_segment` is overwritten instead.
         let surplus = segments.range(self.plan.next_segment + 1..).rev();
         self.plan.obsolete_files.extend(surplus.map(|number| format!("segment-{number:012}")));
         Ok(())
     }
 
-    /// Checks that the segment in `file` is unused, as it must be because the records of the earlier `unmarked_segment`
+    /// Checks that the segment in `file` is unused. It must be, because the records of the earlier `unmarked_segment`
     /// stop at `records_end` without an end marker.
     fn check_unused(
         &self,
@@ -608,7 +610,7 @@ fn load_segment(path: &Path, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
 
 impl RepairPlan {
     /// Performs the repairs that [`read`] planned: writes the missing end marker, moves damaged snapshots aside, and
-    /// removes leftovers.
+    /// removes obsolete files.
     pub(super) fn apply(&mut self, directory: &Directory) -> Result<(), StorageError> {
         let path = directory.path();
         if let Some((number, records_end)) = self.unfinished_segment {

@@ -67,8 +67,9 @@ pub(super) struct Reserve {
     is_snapshot_running: AtomicBool,
     /// The total bytes of the records that were appended to the journal, whether or not they are on disk yet.
     appended_bytes: AtomicU64,
-    /// There is a shortfall if `appended_bytes + reserve > space_budget`. Each measurement of the disk sets `budget = free +
-    /// appended_on_disk - 2 * margin`, where `free` includes what a running snapshot has written.
+    /// There is a shortfall if `appended_bytes + reserve > space_budget`. Each measurement of the disk sets
+    /// `space_budget = free + appended_on_disk - 2 * margin`, where `free` includes what a running snapshot has
+    /// written.
     ///
     /// `appended_on_disk` is the part of `appended_bytes` that was on disk at the measurement. Those bytes have already
     /// reduced `free`, so without this term they would count twice.
@@ -149,8 +150,8 @@ impl Reserve {
         u64::try_from(needed.saturating_sub(self.space_budget.0.load(Relaxed))).unwrap_or(0)
     }
 
-    /// Returns the length of the next segment: `usual_bytes` while space is ample, and otherwise a short length, but at least
-    /// `bytes_min`. Fails if the journal may not grow even by a short segment.
+    /// Returns the length of the next segment: `usual_bytes` while space is ample, and otherwise a short length, but at
+    /// least `bytes_min`. Fails if the journal may not grow even by a short segment.
     pub(super) fn segment_bytes(
         &self,
         space: Option<Space>,

@@ -136,7 +136,7 @@ impl Segment {
     }
 
     /// Writes as many frames as fit from the start of `buffer`, which [`frame::push`] has filled. It completes their
-    /// headers in `buffer`, because a header depends on the frame's place in the file. Returns the numbers of frames
+    /// headers in `buffer`, because a header depends on the frame's offset in the file. Returns the numbers of frames
     /// and bytes written.
     pub(super) fn write(&mut self, buffer: &mut [u8]) -> io::Result<(u64, usize)> {
         let (mut frames, mut bytes) = (0, 0);

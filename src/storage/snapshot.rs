@@ -154,7 +154,7 @@ impl SnapshotWriter {
         let io_error = |source: io::Error| StorageError::io("write", &self.temporary_path, source);
         self.file.write_all(&self.buffer).map_err(io_error)?;
         self.offset += self.buffer.len() as u64;
-        // `snapshot_reserve` tracks the disk space that the journal must leave free for the snapshot.
+        // The reserve tracks the disk space that the journal must leave free for the snapshot.
         self.journal.directory().snapshot_reserve().add_written(self.buffer.len() as u64);
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES);
@@ -226,7 +226,7 @@ impl Journal {
         let names = replaced_files(path, number)?;
         // After a *salvage*, a start that skipped damaged records, move the replaced files to a folder for the operator
         // instead of deleting them. The file `journal.blob` names a segment that must exist at a start. Update it
-        // first, because that may be one of the moved segments.
+        // first, because it may name one of the segments that are moved.
         if self.shared.queue.lock().has_damaged_files {
             write_required_segment(path, number)?;
             let names: Vec<&str> = names.keys().map(String::as_str).collect();
@@ -279,8 +279,8 @@ pub(super) fn header_error(path: &Path, bad: BadHeader) -> StorageError {
     }
 }
 
-/// Reads snapshot `number` of the data directory whose id is `directory_id`. Passes each piece to `visit`, and the size of
-/// its frame to `progress`. With `salvage`, skips unreadable parts and continues.
+/// Reads snapshot `number` of a data directory. Passes each piece to `visit`, and the size of its frame to `progress`.
+/// With `salvage`, skips unreadable parts and continues.
 pub(super) fn read_snapshot(
     path: &Path,
     directory_id: [u8; 16],

@@ -65,7 +65,7 @@ impl From<StorageError> for JournalWriteFailure {
 struct Work {
     /// Buffers of encoded records.
     chunks: Vec<Vec<u8>>,
-    /// The size of `chunks`. It is subtracted from `Queue::bytes` once they have been handled.
+    /// The size of `chunks`. It is subtracted from `Queue::pending_bytes` once they have been handled.
     bytes: usize,
     must_sync: bool,
     must_rotate: bool,
@@ -320,8 +320,8 @@ impl Writer {
         if !is_out_of_space(error.kind()) {
             return JournalWriteFailure::Failed(text);
         }
-        // The failed call may have written some of its records, which `written_position` does not count. So the segment gets no
-        // end marker, and the next one starts after a gap. The records of earlier calls are still synced.
+        // The failed call may have written some of its records, which `written_position` does not count. So the segment
+        // gets no end marker, and the next one starts after a gap. The records of earlier calls are still synced.
         self.next_segment_number = segment.number + 1;
         if self.unsynced_since.take().is_some() {
             if let Err(error) = segment.sync() {
@@ -352,8 +352,8 @@ impl Writer {
     /// Publishes the synced position, which counts as durable unless there is a gap.
     fn publish_synced(&mut self) {
         self.synced_position = self.written_position;
-        // Unlike `shared.durable_position`, `shared.synced_position` advances even after a gap. The snapshot that ends the gap waits for
-        // it.
+        // Unlike the durable position, the synced position advances even after a gap. The snapshot that ends the gap
+        // waits for it.
         self.shared.synced_position.store(self.synced_position, Ordering::Release);
         if !self.has_gap {
             self.shared.durable_position.store(self.synced_position, Ordering::Release);

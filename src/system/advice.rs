@@ -123,7 +123,7 @@ pub(crate) struct ProgramFirewall {
     /// A command, as program and arguments, whose output contains `program_path`, ignoring case, once this program is
     /// allowed.
     pub(crate) query: (&'static str, &'static [&'static str]),
-    /// The text to look for in the query's output: the program's path.
+    /// The text to look for in the query's output.
     pub(crate) program_path: String,
     /// The command that allows the program.
     pub(crate) allow_command: String,

@@ -75,7 +75,8 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
                 continue;
             }
         };
-        // Beyond its own reserve, HTTP may borrow a few of the file descriptors that Redis clients leave unused.
+        // HTTP has its own share of the reserved file descriptors. Once that is in use, it may borrow a few of those
+        // that Redis clients leave unused.
         let own_files_max = system::reserved_files() / RESERVED_FILES_DIVISOR;
         let are_own_files_used = shared.connection_count.load(Ordering::Acquire) >= own_files_max;
         let borrowed_file = are_own_files_used.then(ClientFile::take).flatten();

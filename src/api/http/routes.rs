@@ -159,8 +159,8 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
         "/invitation" if request.method() == Method::POST => {
-            // `quorumor invite` replaces the invitation that `--create` has opened, and this signal ends that one. Its
-            // task listens for the signal only while it is open, so having a listener means that it was ended now.
+            // `quorumor invite` replaces the invitation that `--create` has opened, so tell the old invitation's task
+            // to end it. That task listens for the signal only while its invitation is open.
             let was_open = caller.shared.invitation_replaced.notify(usize::MAX) > 0;
             json(StatusCode::OK, &serde_json::json!({ "ended": was_open }))
         }
@@ -255,6 +255,7 @@ fn dismiss(node: &Node, query: Option<&str>) -> Response<Body> {
 fn retire(node: &Node, name_or_id: &str) -> Response<Body> {
     let caution = node.admin().members.split_warning();
     match node.retire(name_or_id) {
+        // `needs_who_is_gone` is the condition that `Retired::is_missed` describes.
         Ok(member) => {
             let (warning, is_missed) = (node.warning(), node.needs_who_is_gone());
             json(StatusCode::OK, &Retired { member, warning, is_missed, caution })
@@ -280,6 +281,7 @@ async fn mode(node: &Node, to: Mode, options: &SwitchOptions) -> Response<Body> 
     struct Report {
         #[serde(flatten)]
         report: SwitchReport,
+        /// If the switch was refused as `unreachable`: the members to leave out so that it can succeed.
         without: Vec<AbsentMember>,
     }
     match node.switch_mode(to, options).await {
@@ -353,8 +355,8 @@ async fn agreement(node: &Node, within: Duration) -> Response<Body> {
     }
     let agreement = node.agreement(Instant::now() + within).await;
     let mut unreachable = node.members();
-    // Keep the members that were asked but sent no summary of their data (`holds` is `None`), and those that were not
-    // asked because they are down.
+    // `theirs` has an entry for each peer that was asked. Keep the members that were asked but sent no summary of their
+    // data (`holds` is `None`), and those that were not asked because they are down.
     unreachable.retain(|member| {
         let peer_report = agreement.theirs.iter().find(|it| it.node.to_string() == member.node);
         peer_report

@@ -537,7 +537,7 @@ pub fn valid_name(name: &[u8]) -> Option<&str> {
 /// master. When the node stops being the master, `failover` disconnects the clients at these addresses, so that they
 /// look for the new one.
 ///
-/// An address maps to `true` if a client has been referred there since the last such disconnect.
+/// An address maps to `true` if a client has been referred there since `failover` last disconnected its clients.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Referrals(pub(super) Arc<Mutex<BTreeMap<SocketAddr, bool>>>);
 

@@ -32,8 +32,8 @@ use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Holder;
 use crate::system::ClientFile;
 
-/// Identifies a connection by its event loop, its index in that loop, and its client id. Indexes are reused, but ids
-/// are not.
+/// Identifies a connection by its event loop, its index in that loop, and its client id. Indexes are reused, but client
+/// ids are not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ConnectionId {
     pub(super) loop_index: usize,
@@ -47,15 +47,15 @@ pub(super) enum Completion {
     /// The outcome for a deferred reply, from the shard or from `Shared::reply_later`.
     Outcome(Token, Outcome),
     /// The listener's `Outbox` has pub/sub messages for subscribers. The loop must send them before it handles the
-    /// `Answer` that follows in the queue.
+    /// `Outcome` that follows in the queue.
     OutboxFilled,
     /// A `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE` has finished.
     WaitFinished(ConnectionId, WaitResult),
     /// A blocking command has ended.
     BlockingFinished(ConnectionId, Outcome),
-    /// These connections may retry the commands that were delayed because they name a key on which clients are blocked.
-    /// Such a command waits until those clients are served, or until another event loop has finished its own commands
-    /// on such keys (see `waiting`).
+    /// These connections may retry a command that was delayed because it names a key on which clients are blocked.
+    /// Either those clients have now been served, or another event loop has finished its own commands on such keys (see
+    /// `waiting`).
     Resume(Vec<ConnectionId>),
     /// A shard lock that connections were waiting for has been released.
     ShardUnlocked,
@@ -83,7 +83,7 @@ pub(super) enum Completion {
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 
 impl Completion {
-    /// Returns the size of the messages that this completion broadcasts to all subscribers or monitors. It is 0 for any
+    /// Returns the size of the messages in a *broadcast*: a completion for all subscribers or monitors. It is 0 for any
     /// other completion, including `PublishedTo`.
     fn broadcast_bytes(&self) -> usize {
         match self {
@@ -107,7 +107,7 @@ const SHORT_ANSWER_BYTES_MAX: usize = 4096;
 /// The completion queue of one event loop.
 pub(super) struct Completions {
     queue: Mutex<Vec<Completion>>,
-    /// The bytes of messages for subscribers in the queue.
+    /// The total size of the broadcasts in the queue.
     broadcast_bytes: AtomicUsize,
     /// Whether the journal has synced or stopped since the event loop last drained the queue.
     has_synced: AtomicBool,
@@ -168,9 +168,8 @@ impl Completions {
         self.broadcast_bytes.load(Ordering::Relaxed) > BROADCAST_BYTES_MAX / 2
     }
 
-    /// Takes the completions with messages for all subscribers or monitors, which are those that `Completion::broadcast_bytes`
-    /// counts. All others stay queued. The event loop uses this to deliver messages before it executes further
-    /// commands.
+    /// Takes the broadcasts out of the queue. All other completions stay queued. The event loop uses this to deliver
+    /// messages before it executes further commands.
     pub(super) fn take_broadcasts(&self) -> Vec<Completion> {
         if self.broadcast_bytes.load(Ordering::Relaxed) == 0 {
             return Vec::new();

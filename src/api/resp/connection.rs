@@ -1,8 +1,8 @@
 //! The state machine of one Redis connection: its input, its pending replies and its next step.
 //!
 //! A connection never waits for its socket. In each *tick* (iteration), the event loop reads from the connections that
-//! are readable and able to reply, and executes their requests in one batch. [`Connection::send_and_advance`] then sends the
-//! replies that are ready and returns the event loop's next action.
+//! are readable and able to reply, and executes their requests in one batch. [`Connection::send_and_advance`] then
+//! sends the replies that are ready and returns the event loop's next action.
 //!
 //! - A request is *held* if it cannot execute yet. It stays in the input buffer and is retried later.
 //! - A reply is *deferred* if the shard delivers its outcome later. Replies must be sent in request order, so
@@ -128,13 +128,13 @@ pub(super) struct Connection {
     replies_start: Option<OutputCursor>,
     /// The task that runs a replication wait or a blocking command.
     wait_task: Option<JoinHandle<()>>,
-    /// Whether the blocking command is an asynchronous `FLUSHDB` or `FLUSHALL`. A client that half-closes during a
-    /// blocking pop is dropped, because the pop may never end. A flush always ends, so that client stays, and its later
-    /// commands run.
+    /// Whether the running blocking command is an asynchronous `FLUSHDB` or `FLUSHALL`. A client that half-closes
+    /// during a blocking pop is dropped, because the pop may never end. A flush always ends, so a client that
+    /// half-closes during one stays connected, and its later commands run.
     awaits_async_flush: bool,
     /// Since when the output buffer has exceeded the soft limit.
     over_soft_limit_since: Option<Instant>,
-    /// Whether the client has published a message since `advance` last ran.
+    /// Whether the client has published a message since `send_and_advance` last ran.
     has_published: bool,
     /// Counts this connection against the process's limit on open files, until it is dropped.
     _file: ClientFile,
@@ -328,10 +328,11 @@ impl Connection {
         let is_throttled =
             (has_published || shared.monitors.is_active()) && shared.threads.is_behind();
 
+        // The batch counts the tasks that may have written, so a higher count means that this client's may have.
         let may_have_written = batch.possible_writes() != possible_writes_before;
         self.replies_start = may_have_written.then_some(replies_start);
-        // Despite its name, `Pause::Full` means any early stop of the session: its reply buffer is full, the next
-        // request must wait, or a blocking command must run first.
+        // `Pause::Full` is any early stop of the session: its reply buffer is full, the next request must wait, or a
+        // blocking command must run first.
         let has_buffered_requests = pause == Pause::Full && self.session.blocking_command.is_none();
         // `precedence` makes this client wait while other clients that are blocked on the same keys are served first.
         let yields_to_blocked_clients = self.session.precedence.end_tick(has_buffered_requests);
@@ -365,8 +366,7 @@ impl Connection {
         }
     }
 
-    /// Starts timing the commands of the tick that started at `tick_began_at`. Call it after
-    /// [`Connection::delay_until_durable`].
+    /// Starts timing the commands of the current tick. Call it after [`Connection::delay_until_durable`].
     pub(super) fn start_timing(&mut self, tick_began_at: Instant) {
         if let Some(class) = self.session.latency_class.take() {
             self.stopwatch.start(tick_began_at, class, self.outgoing.barrier_count());
@@ -448,8 +448,8 @@ impl Connection {
         self.state = ConnectionState::Waiting;
     }
 
-    /// Sends the replies that are ready, given that the journal is durable up to `durable_position`. Returns the event loop's
-    /// next action.
+    /// Sends the replies that are ready, given that the journal is durable up to `durable_position`. Returns the event
+    /// loop's next action.
     pub(super) fn send_and_advance(
         &mut self,
         durable_position: Position,
@@ -546,9 +546,9 @@ impl Connection {
         }
     }
 
-    /// Whether requests have arrived that are not executed yet. It peeks at the socket, because `is_readable` may still be
-    /// set when the socket is empty. With the flag alone, `RetryGuard` could miss the end of a pipeline, and treat the
-    /// client's next one as part of it.
+    /// Whether requests have arrived that are not executed yet. It peeks at the socket, because `is_readable` may still
+    /// be set when the socket is empty. With the flag alone, `RetryGuard` could miss the end of a pipeline, and treat
+    /// the client's next one as part of it.
     fn has_input(&self) -> bool {
         let has_unread_input = || {
             self.tls.as_ref().is_some_and(|tls| !tls.is_drained())

@@ -1,8 +1,8 @@
 //! `COMMAND`, `ACL CAT` and the `HELP` subcommands, all generated from the command table.
 //!
 //! The replies have the shapes of Redis 7 (`server.c`: `commandCommand` and related functions), because client
-//! libraries and `redis-cli` parse them. Only supported (*served*) commands appear. Redis' `COMMAND DOCS` returns a
-//! tree of arguments; this module returns only its top level, which is what people read.
+//! libraries and `redis-cli` parse them. Only supported commands appear. Redis' `COMMAND DOCS` returns a tree of
+//! arguments; this module returns only its top level, which is what people read.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::reply::Replies;
 use crate::protocol::command::parse::{Call, SUPPORTED};
 use crate::protocol::glob;
 
-/// Answers `COMMAND`: every served command in full.
+/// Answers `COMMAND`: every supported command in full.
 pub fn reply_all(replies: &mut Replies) {
     replies.array(SUPPORTED.len());
     SUPPORTED.iter().for_each(|command| reply_info(command, replies));

@@ -197,8 +197,8 @@ impl EventLoop {
         if self.should_await_sync && self.sync_waiters.len() >= SYNC_WAITERS_MIN {
             self.should_await_sync = self.shared.thread.completions.await_sync(SYNC_WAIT_MAX);
         }
-        // A batch may delay the push of its writes to the peers, so that the next batch can send them together with its
-        // own. If no batch has come in time, send them now.
+        // A batch may delay the push of its writes to the peers, so that they can go out together with the next batch's
+        // writes. If no further batch has come in time, push the delayed writes now.
         let pushes_due_at = self.shared.node().home().flush_pushes_if_due();
         let has_work = self.is_accept_pending || !self.ready_queue.is_empty();
         let wakes_on_sync = !self.sync_waiters.is_empty();
@@ -304,7 +304,7 @@ impl EventLoop {
         Some(connection_id.index)
     }
 
-    /// Sends the replies that were waiting for a journal sync, where their writes have become durable.
+    /// Sends the replies in `sync_waiters` whose writes have become durable.
     fn send_durable_replies(&mut self) {
         let durable_position = self.shared.node().home().durable_position();
         while let Some((position, connection_id)) = self.sync_waiters.front().copied() {
@@ -435,7 +435,7 @@ impl EventLoop {
         }
     }
 
-    /// Reads from the `tick_indexes` connections. Returns a flag for each, which says whether it has requests to execute, and
+    /// Reads from this tick's connections. Returns a flag for each, which says whether it has requests to execute, and
     /// the indexes of the connections that failed.
     fn read_requests(
         &mut self,

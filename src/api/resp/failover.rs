@@ -9,8 +9,8 @@
 //! as the master closes their connections.
 //!
 //! The periodic check in `run` also has two duties that are unrelated to Sentinel. It learns the addresses of the
-//! peers' listeners, and decides whether Redis Cluster clients should leave this node. It does only these until the
-//! listener has had a Sentinel client.
+//! peers' listeners, and decides whether Redis Cluster clients should leave this node. Until the listener has had a
+//! Sentinel client, the check does nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -134,8 +134,8 @@ fn switch_master_messages(
 }
 
 /// Closes the connections at `local_address`, except `subscribers`. Ordinary clients are closed too, because they
-/// cannot be told apart from Sentinel clients. Does nothing unless this node has reported that address as the master's
-/// since the last call.
+/// cannot be told apart from Sentinel clients. Does nothing unless this node has told a client, since the last call,
+/// that the master is at `local_address`.
 fn disconnect_clients(shared: &Shared, local_address: SocketAddr, subscribers: &[ConnectionId]) {
     let had_referrals =
         shared.clients().referrals.0.lock().get_mut(&local_address).is_some_and(std::mem::take);
@@ -168,8 +168,8 @@ impl Health {
 }
 
 impl FailoverState {
-    /// Creates the state. It tracks the `recent_peers` peers, which are linked or were a moment ago, from the start: a client
-    /// may have just chosen one of them as its master.
+    /// Creates the state. `recent_peers` are linked, or were a moment ago. They are tracked from the start, because a
+    /// client may have just chosen one of them as its master.
     fn new(this: PeerListener, recent_peers: Vec<(NodeId, SocketAddr)>) -> Self {
         let peer = |(node, address)| {
             (node, TrackedPeer { address, best_health: Health::Unready, worse_since: None })
@@ -225,8 +225,8 @@ impl FailoverState {
         Some(std::mem::replace(&mut self.announced_master, new_master).address)
     }
 
-    /// Whether this node does not report itself as the master. If clients were last told that it is the master, the
-    /// change must also have lasted for `DOWN_AFTER`.
+    /// Whether this node's clients should be disconnected: it does not report itself as the master. If clients were
+    /// last told that it is the master, the change must also have lasted for `DOWN_AFTER`.
     fn is_demoted(&self, now: Instant, view: &SentinelView) -> bool {
         let is_master = view.master().is_some_and(|master| master.node == view.this.node);
         let was_master = self.announced_master.node == view.this.node;

@@ -229,6 +229,8 @@ fn write_log(lines: &mut Lines, handle: &ClientHandle, status: &Status) {
         lines.line("applied", applied);
     }
     lines.line("committed", strong.committed);
+    // `applied` and `committed` count log slots. `written` counts the cells that the log has written in the last strong
+    // epoch, and `held` those of them that this node has received without a gap.
     lines.line("written", strong.written);
     lines.line("held", strong.held);
     lines.line("orphans", strong.orphans);

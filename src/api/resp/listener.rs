@@ -69,7 +69,8 @@ impl RespListener {
         Self::open_with(node, address, settings, None, 1)
     }
 
-    /// Like [`RespListener::open`], with `serving_count` event loops that serve clients. With `tls`, clients must use TLS.
+    /// Like [`RespListener::open`], with `serving_count` event loops that serve clients. With `tls`, clients must use
+    /// TLS.
     pub(crate) fn open_with(
         node: Node,
         address: SocketAddr,
@@ -174,7 +175,8 @@ fn create_loop_states(
         let queue = Arc::clone(&thread.completions);
         let shared_loop = Arc::new(SharedEventLoop::new(Arc::clone(&thread.completions)));
         let loop_outbox = Arc::clone(&outbox);
-        // Called on the thread that delivers an outcome. Afterwards that thread wakes `shared_loop`.
+        // Runs on the thread that delivers an outcome, and only queues it. That thread then wakes `shared_loop`, which
+        // sends a single short reply by itself or wakes the loop's thread.
         let on_outcome = move |token, mut outcome| {
             if loop_outbox.add_outcome(token, &mut outcome) {
                 queue.push_without_wake(Completion::OutboxFilled);

@@ -18,7 +18,7 @@ use super::shared::Shared;
 use super::slowlog::Excerpt;
 use crate::protocol::wire::outcome::Token;
 
-/// An idle connection keeps room for this many pending or queued commands.
+/// An idle connection keeps room for this many deferred or queued commands.
 const IDLE_CAPACITY_MAX: usize = 16;
 
 /// How a request was handled.
@@ -58,13 +58,13 @@ impl Recorder {
     }
 
     /// Starts the clock for a tick. A connection executes again only after all its deferred replies have arrived, so no
-    /// pending command is lost here.
+    /// deferred command is lost here.
     pub(super) fn begin_tick(&mut self) {
         self.deferred.clear();
         self.command_began_at = Instant::now();
     }
 
-    /// When the last command ended.
+    /// When the last command ended, which counts as the start of the next.
     pub(super) fn last_command_end(&self) -> Instant {
         self.command_began_at
     }

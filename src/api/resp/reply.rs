@@ -80,7 +80,7 @@ impl Replies {
         self.defer(token, |outcome, replies| write(outcome.into(), replies));
     }
 
-    /// Like `later`, for a `encode` that takes the task's `Outcome` instead of the public `Reply`.
+    /// Like `later`, for a callback that takes the task's `Outcome` instead of the public `Reply`.
     pub(super) fn defer(
         &mut self,
         token: Token,

@@ -62,8 +62,8 @@ impl ScriptLookup {
     }
 
     /// Starts a lookup of the `missing` scripts, unless a running or recent one has asked for all of them. Returns
-    /// whether the request must wait. `was_holding` says that this request was held before, so that the last lookup is
-    /// its own.
+    /// whether the request must wait. If `was_holding`, this is a retry of the held request for which the last lookup
+    /// was made.
     fn must_wait_for_lookup(
         &mut self,
         scripts: &Arc<Scripts>,

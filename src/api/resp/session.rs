@@ -151,7 +151,7 @@ pub struct Session {
     is_importing: bool,
     /// The client's recent writes, for `WAIT` and `QUORUMOR.STAMP`.
     pub(super) writes: Writes,
-    /// The writes that the pending [`Wait`] refers to.
+    /// The writes or the shard that the pending [`Wait`] refers to.
     pub(super) wait_target: WaitTarget,
     /// The tasks submitted in this tick that have no outcome yet.
     in_flight: InFlightTasks,
@@ -273,8 +273,9 @@ impl Session {
             executed_count += 1;
             batch.count_commands(1);
             let flow = self.handle_request(shared, batch, arguments, replies, &mut last_command);
-            // Queue the messages now. After a script that has executed here, the batch still has the shard's lock, so
-            // its messages are queued before another event loop can execute a later write at that shard.
+            // Queue the messages now, not at the end of the tick. If a script has just published them here, the batch
+            // still has the shard's lock. So they are queued before another event loop can execute a later write at
+            // that shard.
             if !self.published.is_empty() {
                 shared.outbox.add(&mut self.published);
                 self.has_published = true;
@@ -299,8 +300,8 @@ impl Session {
         pause
     }
 
-    /// Prefetches the keys of the next pipelined requests into the CPU cache, up to `GROUP` at a time. Returns after
-    /// how many requests to call it again.
+    /// Prefetches the keys of the next pipelined requests into the CPU cache, up to `GROUP` of them at a time. Returns
+    /// how many requests to execute before the next call.
     #[inline]
     fn prefetch(&self, batch: &mut Batch<'_>, requests: &Requests) -> u64 {
         // Prefetching is useless if this thread will not read the keys (the client has not authenticated, or the mode
@@ -323,7 +324,7 @@ impl Session {
         self.on_wait_finished(&found.clone().into(), replies);
     }
 
-    /// Like `found`. The result also has the write's arrival times, for `QUORUMOR.TRACE`.
+    /// Like the public `found`, but the result also has the write's arrival times, for `QUORUMOR.TRACE`.
     pub(super) fn on_wait_finished(
         &mut self,
         WaitResult { found, arrivals }: &WaitResult,
@@ -539,8 +540,9 @@ impl Session {
         // An asynchronous flush in eventual mode runs in the background, like a blocking command.
         let may_block = blocking::may_block(command, arguments)
             || (call.is_async_flush() && batch.requests.router.mode() == Mode::Eventual);
-        // A transaction in flight may contain a `SELECT`, which is undone if the transaction aborts. A blocking command
-        // must know its database, and another `SELECT` must not be undone with it, so both wait for the outcome.
+        // A transaction in flight may contain a `SELECT`, which is undone if the transaction aborts. Two kinds of
+        // command must wait for its outcome: a blocking command, which has to know its database, and a new `SELECT`,
+        // which the undoing would overwrite.
         if self.in_flight.has_select && (may_block || command.verb == Verb::Select) {
             return SessionFlow::Retry;
         }
@@ -560,9 +562,9 @@ impl Session {
         if !self.in_flight.is_empty() && command.waits_for_earlier_commands() {
             return SessionFlow::Retry;
         }
-        // For these two commands, take the home replica's lock first, and retry later if another thread has it. `INFO`
-        // needs that lock, and waiting for it would block the event loop. `PUBLISH` must not overtake the messages of a
-        // script that another event loop is executing at that replica, and that script runs under the lock.
+        // Retry these two commands later if another thread has the home replica's lock. `INFO` needs that lock, and
+        // waiting for it would block the event loop. `PUBLISH` must not overtake the messages of a script that another
+        // event loop is executing at that replica, and such a script runs under the lock.
         if matches!(command.verb, Verb::Publish | Verb::Info) && batch.try_lock_home().is_err() {
             return self.wait_for_lock();
         }
@@ -685,9 +687,9 @@ impl Session {
             },
             Verb::ClientId => replies.integer(i64::try_from(self.handle.id()).unwrap_or(i64::MAX)),
             Verb::ClientInfo => shared.clients().reply_one(&self.handle, replies),
-            // Suppose that this client pipelines `LPUSH k x` and then `CLIENT UNBLOCK` for a client that is blocked on
-            // `k`. That client's next attempt to pop starts only once the push is answered. So while this client has
-            // such a write unanswered, retry the command later, instead of waiting for the blocked client now.
+            // Suppose that this client pipelines `LPUSH k x` and then `CLIENT UNBLOCK` for a client B that is blocked
+            // on `k`. B's next attempt to pop starts only once the push is answered. So while this client has an
+            // unanswered write that may feed a blocked client, retry the command later, instead of waiting for B now.
             Verb::ClientKill | Verb::ClientUnblock if self.precedence.has_feeding_writes() => {
                 return SessionFlow::Retry;
             }
@@ -744,8 +746,8 @@ impl Session {
             return SessionFlow::Continue;
         };
         let dot = self.writes.last().map(|write| write.dot);
-        // In a partitioned cluster the client's writes may have gone to different replicas, so a copy of the last write
-        // does not imply copies of the others. Wait for all of them there.
+        // In a partitioned cluster (the first case), the client's writes may have gone to different replicas, so a copy
+        // of the last write does not imply copies of the others. Wait for all of them there.
         self.wait_target.writes = match batch.execution_target() {
             ExecutionSite::Remote => self.writes.all(),
             ExecutionSite::Local | ExecutionSite::Queueing => {

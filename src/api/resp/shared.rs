@@ -60,7 +60,7 @@ pub struct Shared {
     pub(super) notify_flags: Arc<NotifyFlags>,
     pub(super) watch_channels: WatchChannels,
     pub(super) clients_max: Arc<AtomicUsize>,
-    /// The rate of commands, for `INFO`.
+    /// For `INFO`.
     pub(super) command_rate: Arc<Rate>,
     /// The clients that are blocked in `BLPOP` and similar commands.
     pub(super) blocked_clients: Arc<BlockedClients>,
@@ -166,7 +166,7 @@ impl Shared {
     }
 }
 
-/// Whether the node presents itself to clients as part of a Redis Cluster.
+/// Whether the node is in a partitioned cluster, and so presents itself to clients as part of a Redis Cluster.
 pub(super) fn is_partitioned_node(shared: &Shared) -> bool {
     shared.node().layout().is_some()
 }

@@ -206,9 +206,9 @@ impl BlockedClients {
 }
 
 impl WaitQueueEntry {
-    /// Waits for the next result for this client. The client gets the result of its first attempt and of one that it
-    /// has requested with `wake`. Of any other attempt, it learns only if that completes its command. Returns `None`
-    /// once the client has been removed.
+    /// Waits for the next result for this client. It always gets the result of its first attempt, and of an attempt
+    /// that it has requested with `wake`. Other attempts send a result only if they complete its command. Returns
+    /// `None` once the client has been removed.
     pub(super) async fn next_result(&self) -> Option<AttemptResult> {
         self.results.recv().await.ok()
     }
@@ -242,8 +242,8 @@ impl Drop for WaitQueueEntry {
 }
 
 impl Precedence {
-    /// Whether `connection_id` may execute a command now. If not, it is resumed after the waiters' attempts, or when the
-    /// owner's batch ends. `transaction_calls` are the commands that an `EXEC` would execute.
+    /// Whether the connection may execute a command now. If not, it is resumed after the waiters' attempts, or when the
+    /// owner's batch ends. `transaction_calls` are the queued commands that an `EXEC` would execute.
     pub(super) fn admit<'a>(
         &mut self,
         blocked_clients: &BlockedClients,
@@ -273,6 +273,7 @@ impl Precedence {
         } else {
             touched_keys.keys.iter().copied().flat_map(stored_names).collect()
         };
+        // If this pipeline has not been held before, it waits for all current waiters.
         let (arrival_cutoff, append) =
             (self.arrival_cutoff.unwrap_or(table.next_arrival()), append_of(call));
         self.is_held = !blocked_clients.try_become_owner(connection_id)

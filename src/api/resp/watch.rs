@@ -121,7 +121,8 @@ impl Publisher {
     /// Publishes the events as numbered updates, as fast as they come. A lagging event loop drops updates, which the
     /// client can tell from their numbers.
     async fn run_0_5(mut self) {
-        // `is_in_gap` says whether changes may currently be missed. It is `None` until the watch first reports either.
+        // A *gap* is a period in which the watch may miss changes. `is_in_gap` is `None` until the watch first reports
+        // a `Gap` or that it is `Current`.
         let (mut update_number, mut is_in_gap) = (0_u64, None);
         loop {
             let (mut update, events) = (Update::default(), self.next_events().await);

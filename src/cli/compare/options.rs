@@ -76,7 +76,7 @@ pub(super) struct ListFlags {
     /// Each value on the command line, as the flag's name and a complete `--flag=value` argument.
     pub(super) arguments: Vec<(String, OsString)>,
     /// Whether the question has added strategies without eager push only as a contrast, and the user has not chosen
-    /// them. The fixed thresholds of `--fail-if` do not apply to their rows.
+    /// them. The report rows of those strategies are exempt from the fixed thresholds of `--fail-if`.
     pub(super) has_contrast: bool,
 }
 

@@ -8,9 +8,9 @@
 //! The parsed flags are in three groups. `options.args` is the public `CompareArgs`, `options.lists` has the values
 //! that do not fit its fields, such as a list of rates, and `options.more` has the remaining flags.
 //!
-//! In `Axes`, `consistencies` is `--consistency`, `methods` is `--strategies` and `workloads` is `--workload`. Such a list is
-//! empty if its flag was not given. `Axes::varies_gossip` says whether the axes compare something that only eventual
-//! mode has: topologies, rumors, classic rounds, or several intervals or fan-outs.
+//! `Axes` has one list for each axis: `consistencies` is `--consistency`, `methods` is `--strategies` and `workloads`
+//! is `--workload`. Such a list is empty if its flag was not given. `Axes::varies_gossip` says whether the axes compare
+//! something that only eventual mode has: topologies, rumors, classic rounds, or several intervals or fan-outs.
 //!
 //! A point's `config` is its load, interval and fan-out. Its `configuration` is its mode, strategy, network profile and
 //! cluster size, and its `conditions` are the rest, such as failures.
@@ -66,9 +66,9 @@ const READ_AT_WRITES: usize = 100;
 const FULL_DEFAULTS_NODES_MAX: usize = 256;
 const LARGE_CLUSTER_WRITES: usize = 100;
 
-/// The `voters` question stops more and more nodes, until the majority is lost. Those last runs can never converge, and
-/// would wait for the whole deadline. So its default deadline is short: `VOTERS_DEADLINE` plus `FAILOVER_HOPS` times
-/// the longest link latency, which is enough for several failovers.
+/// The `voters` question stops more and more nodes, until the majority is lost. The runs without a majority can never
+/// converge, and would wait for the whole deadline. So the question's default deadline is short: `VOTERS_DEADLINE +
+/// FAILOVER_HOPS * longest link latency`, which is enough for several failovers.
 const VOTERS_DEADLINE: Duration = Duration::from_secs(2);
 const FAILOVER_HOPS: u32 = 300;
 
@@ -119,7 +119,8 @@ impl Plan {
                 .check(point.configuration.nodes, &point.configuration.profile)?;
         }
         // Several values of `--fanout` compare nothing if no strategy uses a fan-out, so reject that. Only a point
-        // whose strategy uses one takes it from the list. All others keep `config.fanout`.
+        // whose strategy uses a fan-out takes its value from the list. So if every point still has `config.fanout`, no
+        // strategy uses one.
         if axes.fanouts.len() > 1
             && !is_attached
             && points.iter().all(|it| it.config.fanout == config.fanout)
@@ -262,8 +263,8 @@ fn drop_points_without_survivors(points: &mut Vec<Point>) {
 /// Keeps strong mode out of clusters that are too large for it, unless the user has chosen the modes. Returns a note
 /// for the report if strong mode is left out at any size.
 ///
-/// For a large cluster (`uses_large_cluster_defaults`), `build_config` has normally removed strong mode already, and only the
-/// note remains to be written. With `--fail-if` it keeps strong mode, and this function drops the points that do not
+/// For a large cluster, `build_config` has normally removed strong mode already, and only the note remains to be
+/// written. With `--fail-if`, `build_config` keeps strong mode, and this function drops the strong points that do not
 /// fit into memory.
 fn limit_strong_mode(args: &CompareArgs, axes: &Axes, points: &mut Vec<Point>) -> Option<String> {
     // `--voters` selects strong mode, and axes that vary gossip select eventual mode. That counts as the user's choice.
@@ -370,7 +371,7 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
     Ok(config)
 }
 
-/// Fills in two axes that the user has left empty:
+/// Fills in the failures and the topology, if the user has left those axes empty:
 ///
 /// - With `--voters`, the points stop 0, 1, 2, … nodes, until the majority is gone. This does not apply with `--down`,
 ///   `--read-at`, `--workload` or a profile that has faults.
@@ -457,6 +458,7 @@ fn check_axes(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), Co
 /// Rejects the lists that cannot be used together.
 fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArgsError> {
     // Without `--consistency`, `--voters` selects strong mode alone, and varying gossip selects eventual mode alone.
+    // With none of these, both modes run. Note that `all` is true if `consistencies` is empty.
     let runs_only_strong = axes.consistencies.len() + axes.voter_counts.len() > 0
         && axes.consistencies.iter().all(|it| it.mode == Consistency::Strong);
     let runs_strong = (axes.consistencies.is_empty() && !axes.varies_gossip())
@@ -521,7 +523,7 @@ fn check_point(point: &Point) -> Result<(), CompareArgsError> {
         point.voter_candidate_count().max(1),
         "voters, the number of nodes",
     )?;
-    // The `joiner` is the node of `--missed`, which is absent during the load and then catches up.
+    // With `--missed`, one node is absent during the load and then catches up.
     let nodes_min = if point.conditions.joiner.is_some() { 3 } else { 1 };
     check_bounds("--nodes", nodes, nodes_min, NODES_SIMULATED_MAX, "nodes with --missed")
 }

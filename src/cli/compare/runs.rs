@@ -80,8 +80,9 @@ pub(super) async fn measure(
                     continue;
                 }
                 progress.set_message(point.to_string());
-                // The `baseline` is an earlier report to compare with. If an older release wrote it, the same flags may
-                // have meant another experiment then. So adjust the point to match, and note each adjustment once.
+                // The `baseline` is an earlier report to compare with. In the older release that may have written it,
+                // the same flags may have meant another experiment. So adjust the point to match, and note each
+                // adjustment once.
                 let mut adjusted_point = point.clone();
                 for note in
                     baseline.map(|it| it.align(&mut adjusted_point, run_index)).unwrap_or_default()
@@ -124,7 +125,7 @@ pub(super) async fn measure(
     errors.reduce(|text, next| format!("{text}\n{next}")).map_or(Ok(()), Err)
 }
 
-/// Executes run number `run_index` of a point, and gives up when `stop` completes.
+/// Executes one run of a point, and gives up when `stop` completes.
 async fn run_once(
     plan: &Plan,
     point: Point,

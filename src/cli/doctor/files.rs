@@ -55,8 +55,8 @@ pub(super) fn check_secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
     }
 }
 
-/// Checks the data directory as a starting node would. If the user did not choose the directory (`is_chosen_by_user` is false),
-/// being unable to create it is only a warning.
+/// Checks the data directory as a starting node would. If the user did not choose the directory, being unable to create
+/// it is only a warning.
 pub(super) fn check_data_directory(path: &Path, is_chosen_by_user: bool) -> Vec<Finding> {
     let name = path.display();
     let examined = match examine(path) {
@@ -119,7 +119,7 @@ pub(super) fn check_previous_directory(settings: &Settings) -> Option<Finding> {
 }
 
 /// Checks that the data directory matches the `wanted` numbers of shards and replicas. Returns `None` if no node has
-/// initialized the directory, or if neither it nor `wanted` is partitioned.
+/// initialized the directory (it is not `Begun`), or if neither it nor `wanted` is partitioned.
 pub(super) fn check_layout(path: &Path, wanted: Option<Layout>) -> Option<Finding> {
     crate::storage::examine(path).ok().filter(|examined| *examined == Examined::Begun)?;
     match examine_layout(path, wanted) {

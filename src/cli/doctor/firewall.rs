@@ -35,7 +35,7 @@ pub(super) fn check_firewall(listen: SocketAddr) -> Vec<Finding> {
     if nft.trim().is_empty() && iptables.trim().is_empty() {
         return vec![Finding::ok("firewall", "no rules in this network namespace")];
     }
-    // If a front end manages the rules, the fix must use it. `port_finding` fills in PORT and KIND.
+    // If a front end manages the rules, the fix must use it. `port_finding` fills in PORT, and KIND with the protocol.
     let manager_command = if nft.contains("ufw-") || iptables.contains("ufw-") {
         Some("ufw allow PORT/KIND")
     } else if Path::new("/run/firewalld").exists() {
@@ -164,7 +164,7 @@ enum Verdict {
     Jump(String),
 }
 
-/// Why a port is closed.
+/// Why a port is blocked.
 #[derive(Debug, PartialEq, Eq)]
 enum BlockReason {
     /// This rule names the port and drops it.
@@ -187,8 +187,8 @@ fn find_blocking_chain(chains: &[Chain], port: u16) -> Option<(&Chain, BlockReas
 /// Evaluates a chain for a port. Returns `Ok` if a rule accepts the port, `Err` if one drops it, and `None` if no rule
 /// decides.
 ///
-/// `is_after_conditional_jump` means that a jump with a condition has led here. Whether a packet meets that condition is unknown,
-/// so only the rules that name the port can then decide.
+/// Whether a packet meets a jump's condition is unknown. So after a conditional jump, only the rules that name the port
+/// can decide.
 fn evaluate(
     chains: &[Chain],
     chain: &Chain,

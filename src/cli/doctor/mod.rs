@@ -182,9 +182,11 @@ fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding>
     findings.extend(files::check_previous_directory(settings));
     findings.extend(check_ports(settings, running));
     // Until a node has joined a cluster and has its secret, it listens on loopback, which needs no permission to use
-    // the LAN. Check the address that it will have afterwards, so that a denial shows before the user tries to join.
-    // The denial is a failure only if the node is set to listen on the LAN already, and is not running with all of its
-    // links.
+    // the LAN. Check the address that it will have after joining, so that a denied permission shows before the user
+    // tries to join.
+    //
+    // The denial is only a warning if the node still listens on loopback, or if it is running and has all of its links
+    // anyway.
     let is_denial_fatal =
         !listen.ip().is_loopback() && !running.is_some_and(RunningNode::has_all_links);
     findings.extend(network::check_lan_permission(settings.listen_with_secret(), is_denial_fatal));

@@ -120,8 +120,7 @@ fn port_holder(protocol: &str, port: u16) -> Option<Process> {
     Some(listeners::get_all().ok()?.into_iter().find(is_on_port)?.process)
 }
 
-/// Reports if the system denies LAN access to a node at `listen`. That is a failure if the node `is_denial_fatal`, and
-/// otherwise a warning.
+/// Reports a failure or a warning if the system denies LAN access to a node at `listen`.
 pub(super) fn check_lan_permission(listen: SocketAddr, is_denial_fatal: bool) -> Option<Finding> {
     let report = if is_denial_fatal { Finding::fail } else { Finding::warn };
     is_lan_denied(listen)

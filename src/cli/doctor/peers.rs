@@ -32,7 +32,7 @@ pub(super) fn check_peers(
 ) -> Vec<Finding> {
     // Other checks report the settings that cannot be used.
     let Some(trial) = build_trial(settings, data).map(Arc::new) else { return Vec::new() };
-    // `addresses_to_try` will get a trial handshake. `foreign_nodes` are the nodes of other clusters that mDNS finds.
+    // `foreign_nodes` are the nodes of other clusters that mDNS finds.
     let (mut findings, mut addresses_to_try, mut foreign_nodes) =
         (Vec::new(), BTreeSet::new(), Vec::new());
     for peer in settings.peer.iter().flatten() {

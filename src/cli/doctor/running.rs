@@ -50,7 +50,8 @@ impl RunningNode {
     /// `--create` or `--join` has stored in the data directory.
     ///
     /// Normally the node's values take precedence, and the files are read from the node's own directory. If the user
-    /// has passed `--data` or `--durability none`, that choice stands, and any stored files take precedence.
+    /// has passed `--data` or `--durability none`, that choice of directory stands, and any files stored there take
+    /// precedence over the node's values.
     pub(super) fn resolve_settings(&self, mut given: Settings) -> Result<Settings, Exit> {
         if given.data.is_some() || given.data_directory().is_none() {
             return JoinFiles::JOINED
@@ -197,7 +198,8 @@ pub(super) fn check_service(
     settings: &Settings,
 ) -> Finding {
     const CHECK: &str = "service";
-    // `locking_process` is `Some` if a process has locked the data directory, and contains its id if that is known.
+    // The outer `Option` says whether a process has locked the data directory, and the inner one whether its id is
+    // known.
     let (http, locking_process) =
         (settings.http(), settings.data_directory().and_then(lock_holder));
     let diagnosis = match query_result {

@@ -62,8 +62,8 @@ pub(super) async fn resolve_settings(
     };
     let uses_stored_secret = settings.secret_file.is_none() || code.is_some();
     if uses_stored_secret {
-        // Step 1: get the secret. A code that was redeemed before has left its own mark (`join::heading`) in some
-        // directory, and a new code gets the next free directory. Without a code, look for FaceTwit's mark.
+        // Step 1: get the secret. A code that was redeemed before has left its own mark (`join::code_heading`) in some
+        // directory, and a new code gets the next free directory. Without a code, look for `FACETWIT_MARK`.
         let mark = code.map_or(FACETWIT_MARK.to_owned(), join::code_heading);
         let marked_directory =
             last_matching(&first_directory, |directory| join::is_marked(directory, &mark));
@@ -94,8 +94,8 @@ pub(super) async fn resolve_settings(
         None => !uses_stored_secret && is_used(directory),
     };
     let has_cluster_record = |directory: &Path| ClusterRecord::read(directory).is_some();
-    // Prefer a directory that the group has used before. Otherwise take the directory of step 1, unless it is used and
-    // its record names another group. Otherwise take the next free one.
+    // Prefer a directory that the group has used before. Otherwise take `secret_directory`, that of step 1, unless it
+    // is used and has a record, which can then only name another group. Otherwise take the next free one.
     let secret_directory = settings
         .data
         .clone()

@@ -92,7 +92,7 @@ enum Attempt {
 
 /// The result of a paged copy that did not fail.
 enum PagedOutcome {
-    /// The key was copied completely. `expiring_field_count` counts the hash fields that lost a TTL.
+    /// The key was copied completely. The count is that of the hash fields that lost a TTL.
     Complete { ttl: Ttl, expiring_field_count: u64 },
     /// A client has written this key at the target, so the copy leaves it alone.
     Skipped,
@@ -242,8 +242,8 @@ impl Copier<'_> {
         }
     }
 
-    /// Copies each key in one of the four ways that the header describes. A key that needs pages is copied at once. The
-    /// others are collected up to `BATCH_BYTES`, and then copied together.
+    /// Copies each key in one of the four ways that the header describes. A key that needs pages is copied immediately.
+    /// The others are collected up to `BATCH_BYTES`, and then copied together.
     fn copy_keys(&mut self, keys: &[Key]) -> Result<(), Error> {
         let (mut whole_keys, mut reads, mut transactions, mut bytes) =
             (Vec::new(), Vec::new(), Vec::new(), 0);
@@ -354,8 +354,8 @@ impl Copier<'_> {
         writes: &mut Vec<Write<'k>>,
     ) -> Result<usize, Error> {
         let mut transaction = Transaction::new(&key.name, self.is_strong);
-        // Run the usual paged copy with `transaction` as its target, which only records the commands. `write_ttl`
-        // yields `None` if the key is gone.
+        // Run the usual paged copy with `transaction` as its target, which only records the commands. `written` is the
+        // key's TTL, or `None` if the key is gone.
         let mut copier = Copier {
             source: &mut *self.source,
             target: &mut transaction,
@@ -477,8 +477,8 @@ impl Copier<'_> {
         Ok(Page { items, expiring_field_count })
     }
 
-    /// Chooses the `ChangeDetection`: how a paged copy detects that a client has written to the key. It needs none with
-    /// `--existing replace`, which may overwrite such a write, nor for a draft, whose name no client uses.
+    /// Chooses how a paged copy detects that a client has written to the key. It needs no detection with `--existing
+    /// replace`, which may overwrite such a write, nor for a draft, whose name no client uses.
     fn detection_for(&self, key: &Key) -> ChangeDetection {
         match self.existing {
             Existing::Skip if !key.is_draft() && self.accepts_conditional_writes => {
@@ -576,8 +576,8 @@ impl Copier<'_> {
         partial::mark(self.target, name).map(|()| Some(target_length))
     }
 
-    /// Writes the rest of a key that `begin_paged` has marked, and removes the mark. If the copy fails, this removes
-    /// the partial key, unless a client has written to it meanwhile. Only then do the key and its mark stay.
+    /// Writes the rest of a key that `begin_paged` has marked, and removes the mark. If the copy fails, this also
+    /// removes the partial key. But if a client has written to that key meanwhile, the key and its mark both stay.
     ///
     /// The inner error fails this key, and the outer error aborts the whole run.
     fn finish_paged(

@@ -33,7 +33,6 @@ const EXPIRY_TOLERANCE: Duration = Duration::from_secs(1);
 /// The keys that were copied or skipped, in order, as a sequence of MessagePack `Entry` values.
 pub(super) struct ExpectedKeys {
     file: BufWriter<SpooledTempFile>,
-    /// The number of entries.
     entry_count: usize,
     started_at: Instant,
 }

@@ -113,8 +113,8 @@ pub(super) enum ChangeDetection {
     Watch,
 }
 
-/// Wraps the target, and runs the commands for one key in transactions, each checked as `ChangeDetection` says. Once another
-/// client has written to the key, it runs no more and fails with [`Error::TargetChanged`].
+/// Wraps the target, and runs the commands for one key in transactions, each checked as its `ChangeDetection` says.
+/// Once another client has written to the key, it runs no more and fails with [`Error::TargetChanged`].
 pub(super) struct PageWriter<'a> {
     target: &'a mut dyn CommandExecutor,
     key: &'a Key,
@@ -125,8 +125,8 @@ pub(super) struct PageWriter<'a> {
 }
 
 impl<'a> PageWriter<'a> {
-    /// Creates a writer for a key that has `target_length` elements. With [`ChangeDetection::Watch`], the caller must have watched the key
-    /// since before it counted them.
+    /// Creates a writer for a key that has `target_length` elements. With [`ChangeDetection::Watch`], the caller must
+    /// have watched the key since before it counted them.
     pub(super) fn new(
         target: &'a mut dyn CommandExecutor,
         key: &'a Key,
@@ -143,9 +143,9 @@ impl<'a> PageWriter<'a> {
 
     /// Deletes the incomplete key.
     ///
-    /// Under [`ChangeDetection::Watch`], clients' writes must survive. In eventual mode a client may have added an element at
-    /// another node, which the target has not received yet, and a `DEL` could remove that too. So this removes only the
-    /// elements that the target has, a page at a time.
+    /// Under [`ChangeDetection::Watch`], clients' writes must survive. In eventual mode a client may have added an
+    /// element at another node, which the target has not received yet, and a `DEL` could remove that too. So this
+    /// removes only the elements that the target has, a page at a time.
     pub(super) fn roll_back(&mut self) -> Result<(), Error> {
         let (name, kind, page_length) =
             (self.key.target_name(), self.key.kind, self.key.elements_per_page());

@@ -27,7 +27,8 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Finds the servers behind the `given` endpoint. An unreachable master of a Redis Cluster is a gap, not an error.
+    /// Finds the servers behind the endpoint that the user has `given`. An unreachable master of a Redis Cluster is a
+    /// gap, not an error.
     pub(super) fn find(given: &Endpoint, sentinel: &SentinelOptions) -> Result<Self, Error> {
         let (endpoint, mut connection) = follow_sentinel(given, sentinel)?;
         let info = connection.info()?;
@@ -71,7 +72,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Reads a server's key counts and features. `assigned_slot_count` is its number of slots, if it is a master of a Redis Cluster.
+    /// Reads a server's key counts and features. Only a master of a Redis Cluster has an `assigned_slot_count`.
     fn inspect(endpoint: Endpoint, assigned_slot_count: Option<u64>) -> Result<Self, Error> {
         let mut connection = endpoint.open()?;
         let info = connection.info()?;
@@ -183,7 +184,7 @@ impl SlotOwnership {
     }
 }
 
-/// Connects to the named server or, if that is a Sentinel, to its master.
+/// Connects to the `given` server or, if that is a Sentinel, to its master.
 fn follow_sentinel(
     given: &Endpoint,
     options: &SentinelOptions,

@@ -153,8 +153,8 @@ impl Summary {
         self.allows_deletes = true;
     }
 
-    /// Records the final verification of a key, which was first counted under `earlier_outcome`. If the verification failed,
-    /// the key no longer counts as copied or skipped.
+    /// Records the final verification of a key. If the verification failed, the key no longer counts under its
+    /// `earlier_outcome`, as copied or skipped.
     pub(super) fn record_verified(
         &mut self,
         database: u32,

@@ -34,7 +34,8 @@ struct Replica {
     /// - `same` or `differs`;
     /// - `trailing`: in strong mode, this copy was only behind, because the key keeps changing. A second poll showed
     ///   that it had caught up with the newest copy of the first poll;
-    /// - `unsure`: the previews are equal but incomplete, and a copy has no fingerprint, which wire level 26 adds;
+    /// - `unsure`: the previews are equal but incomplete, and a copy lacks the hash of the whole key, which wire level
+    ///   26 adds;
     /// - `silent`: the replica did not answer.
     state: String,
     error: Option<String>,

@@ -51,8 +51,8 @@ impl Subscription {
         let mut subscribe_0_5 = query
             .is_supported_by_0_5()
             .then(|| command("SSUBSCRIBE", [CHANNEL_0_5, &query.prefix].concat()));
-        // A 0.5 node gets the fallback command at once. The watch fails if that node's channel cannot serve the query,
-        // or if the node is older still.
+        // A 0.5 node gets `subscribe_0_5` at once. The watch fails if that node's channel cannot serve the query, or if
+        // the node is older still.
         let protocol = match (minor_version, subscribe_0_5.take_if(|_| minor_version == Some(5))) {
             (_, Some(subscribe)) => {
                 connection.query::<()>(&subscribe)?;
@@ -93,7 +93,7 @@ impl Subscription {
     fn receive(&mut self) -> Result<Vec<Event>, Failure> {
         let (connection, mut assembler) = (&mut self.connection, PieceAssembler::default());
         match &mut self.protocol {
-            // `assembler` joins the pieces, and returns the events after the last one.
+            // The assembler returns the events once it has the last piece.
             Protocol::Pieces(request) => loop {
                 connection.query::<()>(request)?;
                 if let Some(events) = assembler

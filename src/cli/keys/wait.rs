@@ -31,14 +31,14 @@ const FALLBACK_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 struct Replica {
     node: String,
     name: String,
-    /// When the write arrived; `None` until the replica has confirmed it.
+    /// How long after its sending the write arrived; `None` until the replica has confirmed it.
     arrived_ms: Option<f64>,
-    /// When the replica's confirmation was received.
+    /// How long after the write's sending the replica's confirmation was received.
     after_ms: Option<f64>,
     away: bool,
 }
 
-/// Tracks the connection's last write, which was sent at `sent_at`, and prints the result.
+/// Tracks the connection's last write, and prints the result.
 pub(super) fn report(
     connection: &mut Connection,
     sent_at: Instant,
@@ -144,8 +144,8 @@ fn arrival_and_confirmation(
     let confirmed_at = requested_at + time("answered-after-us").unwrap_or_default();
     let arrived_at = time("arrived-us-ago").map(|ago| answered_at.saturating_sub(ago));
     // Below wire level 25 a replica reports no arrival time, so use the time of its confirmation. A replica that has no
-    // record of the arrival reports the time at which it was asked for it, which is after its confirmation. The write
-    // cannot have arrived that late, so cap the time.
+    // record of the arrival reports the time at which it was asked for the arrival time, which is after its
+    // confirmation. The write cannot have arrived that late, so cap the arrival at `confirmed_at`.
     let arrived_at = arrived_at.unwrap_or(confirmed_at).min(confirmed_at);
     (arrived_at, confirmed_at)
 }

@@ -50,7 +50,7 @@ struct Printer {
     args: WatchArgs,
     /// Whether the watch is in a gap; `None` until the watch has begun.
     is_in_gap: Option<bool>,
-    /// Whether the output so far may lack changes. `run` then does not exit with success.
+    /// While this is set, `run` does not exit with success. It is set in a gap, and a mirror's reset clears it.
     may_lack_changes: Arc<AtomicBool>,
 }
 

@@ -19,13 +19,13 @@ const PORT_ATTEMPTS_MAX: u16 = 100;
 /// with this process's command line, changed so that it can run beside the other program.
 ///
 /// `suggested_instance` is a free `--instance` number, with the addresses that it would use. If the directory is in
-/// use, the suggested command has that `--instance`, or a new `--data` directory if there is none.
+/// use, the suggested command has that `--instance`. Without a `suggested_instance`, it has a new `--data` directory.
 pub(in crate::cli) fn in_use_message(
     data: Option<&Path>,
     addresses: &[(&str, SocketAddr)],
     suggested_instance: Option<(Instance, &[(&str, SocketAddr)])>,
 ) -> Option<String> {
-    // `flag_changes` holds the (flag, new value) pairs for the suggested command.
+    // Each change is a flag and its new value in the suggested command.
     let (mut text, mut flag_changes) = (String::new(), Vec::new());
     if let Some(data) = data
         && let Some(holder) = lock_holder(data)

@@ -3,7 +3,8 @@
 //!
 //! Each node writes `instance.blob` into its data directory once it listens, and then dials the instances that are
 //! running. If two start at the same time, the one that writes its file last therefore finds the other's. An instance
-//! without a secret also takes the secret and the shared settings from the lowest-numbered other one.
+//! without a secret also inherits the secret and the shared settings from the lowest-numbered other one. A *sibling* is
+//! any other instance that has run in the folder.
 //!
 //! Dialling and inheriting apply only to *related* instances: two that have a member in common, or of which one is
 //! *unused*, meaning that it has no data and knows no members. Linking unrelated instances would let each overwrite the
@@ -107,7 +108,8 @@ fn siblings(settings: &Settings) -> Vec<Sibling> {
     Instance::all().filter(|it| *it != settings.instance()).filter_map(sibling).collect()
 }
 
-/// Refuses to start if the folder has an unrelated instance, unless a secret keeps the two from linking.
+/// Refuses to start if the folder has an unrelated instance, unless one of the two has a secret, which keeps them from
+/// linking.
 pub(super) fn check_related(settings: &Settings) -> Result<(), Exit> {
     let is_conflicting = |it: &&Sibling| !it.is_related && it.record.secret_file.is_none();
     match (siblings(settings).iter().find(is_conflicting), settings.data_directory()) {
@@ -157,7 +159,7 @@ fn settings_to_inherit(settings: &Settings) -> Option<Settings> {
     let Sibling { record, .. } = siblings(settings).into_iter().find(is_source)?;
     let shared =
         Settings { secret_file: record.secret_file, ..toml::from_str(&record.settings).ok()? };
-    // A directory that has been used keeps its own layout.
+    // A directory in which a node has run keeps its own `--shards` and `--replicas`.
     Some(if data.is_none_or(is_new) {
         shared
     } else {

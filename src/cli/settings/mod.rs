@@ -474,7 +474,7 @@ impl Settings {
         self.name.clone().unwrap_or_else(|| machine_name() + &self.instance().suffix())
     }
 
-    /// Replaces the port of `address` with this instance's port, if it is the `default` one.
+    /// If `address` has the `default` port, offsets that port for this instance. Any other port is kept.
     fn with_instance_port(&self, mut address: SocketAddr, default: u16) -> SocketAddr {
         address.set_port(self.instance().port(address.port(), default));
         address

@@ -48,8 +48,8 @@ impl FromStr for Listen {
 }
 
 /// Whether `host` is this machine's name (`machine`) or that name's first label, rather than a name meant for loopback.
-/// If `host` has the same first label and another domain, as `ada.example.org` does for `ada`, then `resolves_like_host`
-/// must confirm that `machine` resolves to the same address as `host`.
+/// If `host` has the same first label and another domain, as `ada.example.org` does for `ada`, then
+/// `resolves_like_host` must confirm that `machine` resolves to the same address as `host`.
 fn is_machine_name(host: &str, machine: &str, resolves_like_host: impl Fn(&str) -> bool) -> bool {
     let [host, machine] = [host, machine].map(|it| it.trim_end_matches('.').to_lowercase());
     let first_label = machine.split('.').next().unwrap_or_default();

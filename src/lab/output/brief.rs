@@ -49,6 +49,8 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[SavedReport], columns: usize
         }
         text.push('\n');
     }
+    // `replays` has the questions that were skipped on a running cluster, each with a command that runs it without that
+    // cluster.
     if !lecture.replays.is_empty() {
         text += "To replay the other questions on this network:\n  quorumor link test --save ours.toml\n";
         let commands = lecture.replays.iter().map(|(_title, command)| printable(command));
@@ -125,6 +127,7 @@ fn view_table(view: &View<'_>, columns: usize) -> String {
 }
 
 /// Formats each row's latencies, stale reads and messages, under one heading per network profile and cluster size.
+/// "Issue to all" is the time from when a client sends a write until all live nodes have it.
 fn modes_table(rows: &[Row], columns: usize) -> String {
     let name = |row: &Row| row.variant_label() + &row.voters_suffix();
     let name_width = rows.iter().map(|row| name(row).chars().count()).max().unwrap_or(0);

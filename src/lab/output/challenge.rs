@@ -65,8 +65,7 @@ impl GradeSheet {
             labels.chain(bounds.map(|bound| format!("< {bound}"))).chain([lost_allowed]).collect()
         }));
         if self.challenge.run_with_partitions().is_some() {
-            // The second run has partitions. Its column has a cell for each program, and then a 0 for the line of
-            // limits.
+            // The column for the run with partitions has a cell for each program, and then a 0 for the line of limits.
             headings.push("lost in cuts");
             let lost = self.grades.iter().map(|it| it.lost_with_partitions).chain([Some(0)]);
             rows.iter_mut().zip(lost).for_each(|(row, lost)| row.push(or_dash(lost)));

@@ -37,8 +37,9 @@ pub(in crate::lab) fn write(
     csv.flush()
 }
 
-/// Returns the name and value of each column after the base columns, in the order in which the formats added them. A
-/// run that compares layouts has availability columns for up to `nodes_max` failed nodes.
+/// Returns the name and value of each column after the base columns, in the order in which the formats added them: the
+/// version, the layout's figures, the conditions and measures before format 4, formats 4 and 5, `issue_to_all_ms`, and
+/// formats 7 and 8. A run that compares layouts has availability columns for up to `nodes_max` failed nodes.
 fn later_format_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(String, String)> {
     let mut cells = vec![("format_version".to_owned(), version.to_string())];
     cells.extend(detail.layout.iter().flat_map(|layout| layout.csv(nodes_max)));

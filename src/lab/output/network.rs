@@ -8,7 +8,7 @@ use crate::text::{counted, printable};
 /// The maximum number of pairs or names that are listed. Beyond it, the text gives their count.
 const NAMES_LISTED_MAX: usize = 8;
 
-/// The rate is the weakest part only if the fastest member's exceeds the slowest member's by this factor.
+/// A member counts as slow only if the fastest member's rate exceeds its own by this factor.
 const SLOW_RATE_FACTOR: f64 = 2.0;
 
 /// With a shared medium, the slowest member must also be slower than the medium by this factor. Otherwise the medium
@@ -96,6 +96,8 @@ impl Network {
         let [_, loss_max] = range(|it| it.loss_percent);
         let [rate_min, rate_max] = range(rate);
         let [round_trip_min, round_trip_max] = range(|it| it.round_trip_ms);
+        // One link is bad if it loses many packets, or if its round trip is significantly longer than every member's
+        // median.
         let bad_pair = self.outlier_pairs().into_iter().find(|pair| {
             pair.path.loss_percent >= LOSS_DIFFERENCE
                 || is_longer(pair.path.round_trip_ms, round_trip_max)

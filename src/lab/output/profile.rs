@@ -89,8 +89,8 @@ impl Network {
         lines
     }
 
-    /// Writes `[groups]`, which gives each member's name its node number, and lists the nodes of each group. `typical_group`
-    /// is the index of the largest group.
+    /// Writes `[groups]`, which gives each member's name its node number, and lists the nodes of each group.
+    /// `typical_group` is an index into `groups`.
     fn write_groups(&self, groups: &[Vec<usize>], typical_group: usize, lines: &mut Vec<String>) {
         let size = self.members.len();
         lines.push("\n[groups] # node 0 is the first primary".to_owned());
@@ -149,7 +149,8 @@ impl Network {
     /// Writes `[default]` from the typical group, and a `[[link]]` for each other pair of groups and each outlier.
     fn write_links(&self, groups: &[Vec<usize>], typical_group: usize, lines: &mut Vec<String>) {
         let all = Vec::from_iter(0..self.members.len());
-        // If the typical group has no measured pair, the median over all pairs is the default.
+        // `pairs_between` gives the median figures (a `Path`) of the measured pairs, if there are any. If the typical
+        // group has no measured pair, the median over all pairs is the default.
         let default_link = self
             .pairs_between(&groups[typical_group], &groups[typical_group])
             .or_else(|| self.pairs_between(&all, &all));

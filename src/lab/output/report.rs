@@ -15,7 +15,8 @@
 //! per run.
 //!
 //! Times are in milliseconds with three significant digits. A dash means that the event did not happen before the
-//! deadline, or that the figure was not measured.
+//! deadline, or that the figure was not measured. A write is *issued* when its client sends it. The tables' "issue to
+//! all" and "ack to all" (`converge_ms`) end when the last live node has it.
 
 use std::fmt::Write as _;
 use std::io;
@@ -148,10 +149,10 @@ pub struct Report {
     /// The name of the experiment that was asked for, such as `failover`.
     question: Option<String>,
     config: CompareConfig,
-    /// For each of the `rows`, its summary together with the baseline's, or `None` if the baseline lacks the row. The
-    /// whole field is `None` without a baseline.
+    /// For each of the `rows`, its summary (`now`) together with the baseline's (`before`), or `None` if the baseline
+    /// lacks the row. The whole field is `None` without a baseline.
     baseline_matches: Option<Vec<Option<Match>>>,
-    /// Like `baseline`, with the whole rows instead of their summaries.
+    /// Like `baseline_matches`, with the whole rows instead of their summaries.
     baseline_pairs: Vec<Option<Pair>>,
     /// The `--fail-if` conditions that could not be evaluated, because samples or a value to compare were missing.
     inconclusive_conditions: Vec<String>,
@@ -268,7 +269,8 @@ impl Report {
             notes.push(CONTRAST_NOTE.to_owned());
         }
         let has_enough_samples = |(matched, row): (&Option<Match>, &Row)| {
-            // Only a contrast row may be missing from the baseline.
+            // `Match::enough` asks for enough samples on both sides. Only a contrast row may be missing from the
+            // baseline.
             matched.as_ref().map_or(is_contrast(row), Match::enough)
         };
         let is_comparable_to_baseline = matches.iter().flatten().zip(&rows).all(has_enough_samples);
@@ -581,8 +583,8 @@ impl Report {
     }
 }
 
-/// The wide table, with one line per row. `base_titles` and `detail_titles` return column titles, and `base_cells` and
-/// `detail_cells` must return the same columns in the same order. The flags say which optional columns appear.
+/// The wide table, with one line per row. `base_cells` and `detail_cells` must return the columns of `base_titles` and
+/// `detail_titles`, in the same order. The flags say which optional columns appear.
 struct ResultsTable<'a> {
     rows: &'a [Row],
     /// The numeric parameters that the comparison varies. Each has a column of its own.
@@ -590,8 +592,7 @@ struct ResultsTable<'a> {
     has_several_runs: bool,
     has_theory: bool,
     has_modes: bool,
-    /// Whether the runs have the fields that came after report format 1. `inversions` is one of them, and stands for
-    /// all.
+    /// Whether the runs have the fields that came after report format 1. `new` checks only one of them, `inversions`.
     has_details: bool,
     has_topologies: bool,
     has_faults: bool,
@@ -774,6 +775,8 @@ fn check_thresholds(
             }
             let has_enough_samples =
                 !threshold.needs_baseline() || matched.is_some_and(Match::enough);
+            // For a relative bound, take the summary from the match, where its times have the same definition as the
+            // baseline's.
             let summary =
                 matched.filter(|_| threshold.needs_baseline()).map_or(&row.summary, |it| &it.now);
             match threshold.check(summary, matched.map(|matched| &matched.before)) {

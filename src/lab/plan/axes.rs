@@ -49,7 +49,7 @@ pub(crate) struct Axes {
     pub(crate) missed_write_counts: Vec<usize>,
     pub(crate) clocks: Vec<Clock>,
     pub(crate) voter_counts: Vec<usize>,
-    /// Whether each value of `voter_counts` also sets the cluster size, so that every node votes.
+    /// Whether each of the `voter_counts` also sets the cluster size, so that every node votes.
     pub(crate) all_nodes_vote: bool,
     /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
     /// the start.
@@ -206,10 +206,11 @@ impl Axes {
             .flat_map(|joiner| self.missed_write_counts.iter().map(|missed| (*joiner, *missed)))
             .collect();
         expand(&mut points, &absences, always, |point, (joiner, missed)| {
-            // The joiner is absent during the whole load, so the load is as long as the number of missed writes.
+            // The node that catches up (`joiner`) is absent during the whole load, so the load has as many writes as it
+            // misses.
             (point.conditions.joiner, point.config.writes) = (Some(joiner), missed);
             // A new node joins after the cluster has formed, and so does not vote. In unpartitioned strong mode, the
-            // node that will leave and return also makes its first join that late. Both kinds then catch up as
+            // returning node too makes its first join after the cluster has formed. Both kinds then catch up as
             // non-voters from the same voters, so their times can be compared.
             point.starts_after_forming =
                 joiner == Joiner::New || point.is_strong() && self.layout.is_none();
@@ -317,7 +318,7 @@ impl Axes {
                 command += format!(" --{name} {value}").trim_end();
             }
         }
-        // The loop has emptied the lists that it used. The others belong to flags that the base command lacks.
+        // The loop has emptied the values that it used. The other values belong to flags that the base command lacks.
         let remaining_flags =
             axis_flags.iter().filter(|(name, list)| !list.is_empty() && includes_flag(name));
         command.extend(remaining_flags.map(|(name, list)| format!(" --{name} {list}")));

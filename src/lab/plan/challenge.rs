@@ -35,7 +35,7 @@ pub(crate) struct Challenge {
     pub(in crate::lab) has_partitions: bool,
     /// How long the clients issue operations.
     pub(in crate::lab) load_duration: Duration,
-    /// The pause between the load and the final read of each node.
+    /// Counts from the end of the load. Each node then gets one final read.
     pub(in crate::lab) pause_before_final_read: Duration,
     /// The efficiency limits, which only 3d and 3e have.
     pub(in crate::lab) limits: Option<Limits>,

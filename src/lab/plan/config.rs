@@ -1,9 +1,9 @@
 //! The parameters of a comparison, their names, and their Cartesian product.
 //!
-//! A *strategy* has two independent parts. Anti-entropy rounds (`push`, `pull`, `push-pull`) guarantee that every node
-//! gets every write. Eager push, which sends each write to the peers at once, only speeds that up. On the command line,
-//! `eager+push-pull` is eager push over push-pull rounds (a node's default), and `push-pull` is those rounds alone. In
-//! JSON they are two fields, `strategy` and `eager`.
+//! A *strategy* (`Spreading`) has two independent parts. Anti-entropy rounds (`push`, `pull`, `push-pull`) guarantee
+//! that every node gets every write. Eager push, which sends each write to the peers at once, only speeds that up. On
+//! the command line, `eager+push-pull` is eager push over push-pull rounds (a node's default), and `push-pull` is those
+//! rounds alone. In JSON they are two fields, `strategy` and `eager`.
 //!
 //! A *configuration* is one combination of consistency mode, strategy, network profile and cluster size. It is run one
 //! or more times, each *run* with its own seed. All configurations of a comparison share those seeds, so that run 2 of
@@ -65,8 +65,8 @@ pub struct CompareConfig {
     pub value_bytes: usize,
     /// The period of each node's rounds.
     pub interval: Duration,
-    /// The number of peers to which a write is pushed eagerly, or of partners in a classic round; `None` for the
-    /// default.
+    /// The number of peers to which a write is pushed eagerly, or of partners in a classic (synchronous) round; `None`
+    /// for the default.
     pub fanout: Option<usize>,
     /// How often each configuration is run.
     pub runs: usize,

@@ -103,8 +103,8 @@ pub(crate) struct Zipf {
 }
 
 impl Zipf {
-    /// Creates a distribution that hashes `rank_count` ranks onto the keys. With `None` each key has one rank, as in reports
-    /// before format version 8.
+    /// Creates a distribution that hashes `rank_count` ranks onto the keys. With `None` each key has one rank, as in
+    /// reports before format version 8.
     pub(crate) fn new(keys: usize, rank_count: Option<f64>) -> Self {
         let weight = |rank: usize| (rank as f64).powf(-ZIPF_EXPONENT);
         let mut weights = Vec::from_iter((1..=keys).map(weight));

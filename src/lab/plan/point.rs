@@ -36,7 +36,8 @@ pub(crate) struct Point {
     pub(crate) configuration: Configuration,
     /// The kind of clock that stamps writes.
     pub(crate) clock: Clock,
-    /// The numbers of shards and replicas. Present only if the experiment compares layouts.
+    /// The compared scheme (replicated, partitioned or both), with its numbers of shards and replicas. Present only if
+    /// the experiment compares layouts. `Point::layout` gives the setting that the nodes need for it.
     pub(crate) shape: Option<Shape>,
     pub(crate) conditions: Conditions,
     /// Whether each write has its own key, as with `--missed` and `--program`. If writes shared keys, an overwritten
@@ -199,7 +200,7 @@ impl Point {
         self.shape.and_then(Shape::layout)
     }
 
-    /// Returns the number of nodes that bootstrap the cluster, which excludes a late joiner.
+    /// Returns the number of nodes that bootstrap the cluster, which excludes a node that starts after it has formed.
     pub(in crate::lab) fn initial_node_count(&self) -> usize {
         self.configuration.nodes - usize::from(self.starts_after_forming)
     }
@@ -302,7 +303,7 @@ impl Point {
 
         let CompareConfig { writes, keys, value_bytes, .. } = &self.config;
         let (pairs, roster_entries) = self.pairwise_overhead();
-        // With a joiner, `keys` values are preloaded, and each write then adds a key of its own.
+        // If a node misses the load (`joiner`), `keys` values are preloaded, and each write then adds a key of its own.
         let stored_values =
             if self.conditions.joiner.is_some() { writes + keys } else { *writes.min(keys) };
         let origins = self.configuration.nodes.min(*writes);

@@ -21,8 +21,8 @@ use crate::lab::format::listed;
 use crate::lab::summary::lists::{NODES_DOWN, Parameter};
 use crate::lab::summary::row::Row;
 
-/// The questions whose tables have columns of their own. They take precedence over `GENERAL_QUESTIONS`, and a report includes the
-/// table of each one that has rows.
+/// The questions whose tables have columns of their own. They take precedence over `GENERAL_QUESTIONS`, and a report
+/// includes the table of each one that has rows.
 const SPECIFIC_QUESTIONS: [&Question; 5] = [
     &reads::QUESTION,
     &operations::QUESTION,
@@ -198,8 +198,8 @@ fn fix_other_parameters(
     (phrases.join(" "), rows)
 }
 
-/// Returns the views of the `answered_topic` topic, followed by those of every other specific topic that has rows. If there
-/// are none, returns those of the first general topic that has rows.
+/// Returns the views of `answered_topic`, followed by those of every other specific topic that has rows. If there are
+/// none, returns those of the first general topic that has rows.
 fn collect_views<'a>(answered_topic: Option<Topic>, rows: &[&'a Row]) -> Vec<View<'a>> {
     let topic = |question: &Question| question.study().map(|study| study.topic);
     let specific = SPECIFIC_QUESTIONS.into_iter().filter_map(topic).chain(topics::all(rows));

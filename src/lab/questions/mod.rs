@@ -160,8 +160,8 @@ impl Question {
     }
 }
 
-/// Capitalizes and joins sentences, after prefixing the first with `fixed_phrase`: a phrase such as "with 8 nodes", or
-/// nothing.
+/// Capitalizes and joins sentences, after prefixing the first with `fixed_phrase`. That phrase names the fixed
+/// parameter values, as in "with 8 nodes", or is empty.
 fn paragraph(fixed_phrase: &str, mut sentences: Vec<String>) -> String {
     if let Some(first) = sentences.first_mut().filter(|_| !fixed_phrase.is_empty()) {
         *first = format!("{fixed_phrase}, {first}");

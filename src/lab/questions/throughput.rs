@@ -33,9 +33,9 @@ const FALLBACK: PeakStudy = PeakStudy {
     answer: compare_extremes,
 };
 
-/// Returns the study that fits the report, and its answer. It tries the question that the user named, then all
-/// questions (`LECTURE`), and then `FALLBACK`. If the comparison failed or some replicas did not converge, the answer
-/// says only that.
+/// Returns the study that fits the report, and its answer. It tries the question that the user named, then every
+/// question (`LECTURE` lists them all), and then `FALLBACK`. If the comparison failed or some replicas did not
+/// converge, the answer says only that.
 pub(in crate::lab) fn choose_and_answer(
     report: &Report,
     rows: &[Row],
@@ -72,12 +72,13 @@ pub(in crate::lab) fn choose_and_answer(
     (study, format!("None, because {problem}."))
 }
 
-/// A single run has no range of results, so its range is taken as ±10 %. If either side of a comparison has only one
-/// run, the rates must therefore differ by this factor to count as different.
+/// A single run has no range of results, so it is given a range of ±10 %. Two such ranges stop overlapping when `0.9 *
+/// faster > 1.1 * slower`. So if either side of a comparison has only one run, the rates must differ by this factor to
+/// count as different.
 const SINGLE_RUN_MARGIN: f64 = 1.1 / 0.9;
 
-/// Says how the throughput `compared` compares with `base`, as in "2.0 times as fast". Each `Spread` summarizes `n` runs. A
-/// difference counts only if their ranges, from the slowest run to the fastest, do not overlap.
+/// Says how the throughput `compared` relates to `base`, as in "2.0 times as fast". Each `Spread` summarizes `n` runs.
+/// A difference counts only if their ranges, from the slowest run to the fastest, do not overlap.
 pub(super) fn speedup_phrase(compared: Spread, base: Spread) -> Option<String> {
     let margin = if compared.n.min(base.n) > 1 { 1.0 } else { SINGLE_RUN_MARGIN };
     let ranges_overlap =

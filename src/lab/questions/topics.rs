@@ -88,7 +88,8 @@ const CLASSIC_ROUNDS: Topic = Topic {
 };
 
 /// Returns the topics that may include some of `rows`, in the order in which a report shows them. Each numeric
-/// parameter with several values gets a topic with curves along it, but the cluster size needs `SWEPT_SIZES_MIN` values.
+/// parameter with several values (a *sweep*) gets a topic with curves along it, but the cluster size needs
+/// `SWEPT_SIZES_MIN` values.
 pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
     let conditions = || rows.iter().map(|it| &it.totals.conditions);
     let is_classic = conditions().any(|it| it.classic);

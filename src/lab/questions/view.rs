@@ -66,10 +66,10 @@ impl Topic {
 impl<'a> View<'a> {
     /// Returns the topic's views of `rows`, omitting empty ones.
     ///
-    /// By default `compare` measures two network profiles and two cluster sizes. One of each pair is the *headline
-    /// value*, on which the answer reports. If the rows have exactly such a default pair, each of its two values gets
-    /// its own views, and the view with the headline values comes first. Values that the user chose stay together in
-    /// one view.
+    /// By default `compare` measures two network profiles (`lan`, `loopback`) and two cluster sizes (5, 3). The first
+    /// of each pair is the *headline value*, on which the answer reports. If the rows have exactly such a default pair,
+    /// they are split by it. With both pairs there are thus four views, and the one for `lan` with 5 nodes comes first.
+    /// Values that the user chose stay together in one view.
     pub(super) fn all(topic: Topic, rows: &[&'a Row]) -> Vec<Self> {
         let compares_sizes = topic.axis() == Some(Swept::Nodes)
             || rows.iter().any(|row| row.totals.conditions.voters_wanted.is_some());

@@ -57,8 +57,8 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     if survival.is_empty() {
         return None;
     }
-    // Both lists hold (voters, failures). `most_survived` has the most failures that were survived before writes first
-    // stopped, and `fewest_fatal` the fewest that stopped them.
+    // Both lists hold (voters, failures): the most failures that were survived before writes first stopped, and the
+    // fewest that stopped the writes.
     let (mut most_survived, mut fewest_fatal, mut matches_theory) = (Vec::new(), Vec::new(), true);
     for (&voters, by_failures) in &survival {
         let last_survived = by_failures.iter().take_while(|(_, is_up)| **is_up).last();
@@ -96,9 +96,9 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
 /// Whether every run of the row acknowledged some writes, and replicated all of those.
 ///
 /// Requiring that all writes succeed (`totals.complete`) would be too strict: on slow links a few time out while a new
-/// primary takes over. A log that has lost its majority acknowledges none, so this test still tells the two cases
-/// apart. That does not work with several shards, where the others go on when one has stopped. So this is false for any
-/// run that compares shard layouts.
+/// primary takes over. A log that has lost its majority acknowledges none, so this test still tells a takeover from a
+/// lost majority. With several shards it could not, because the other shards go on when one has stopped. So this is
+/// false for any run that compares shard layouts.
 fn kept_serving(row: &Row) -> bool {
     row.runs.iter().all(|run| {
         run.detail.layout.is_none()

@@ -36,8 +36,8 @@ impl Convergence {
     /// Summarizes one run of a configuration that is run `runs` times.
     pub(in crate::lab) fn new(measured: &Measured, runs: usize) -> Self {
         let samples = measured.converge_from_issue.padded_with_censored(measured.writes);
-        // The p99 of all runs is the time below their slowest 1 % of writes. All of those could belong to this run, so
-        // keep times up to that rank.
+        // The p99 of all runs is the time just below their slowest 1 % of writes. Suppose that 3 runs have 1,000 writes
+        // each. The slowest 30 could all belong to this run, so it keeps its times up to rank 30.
         let needed_ranks = kept_ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
         let slowest =
             needed_ranks.map_while(|rank| samples.nth_slowest(rank)).map(milliseconds).collect();

@@ -99,7 +99,7 @@ pub(super) fn count_writers_in_cut(point: &Point, history: &History) -> Option<[
 }
 
 impl Measures {
-    /// Computes the measurements that follow from the network profile, the topology and the routes of rumors.
+    /// Computes the measurements that follow from the network profile, the topology and the nodes that rumors reached.
     /// `is_sharded` says whether the run was evaluated shard by shard.
     pub(in crate::lab) fn of_dissemination(
         point: &Point,
@@ -154,9 +154,9 @@ impl Measures {
 
     /// Records the median rate of the writers' ports, or the lowest rate of any port if that median is unlimited.
     fn record_port_rate(&mut self, point: &Point, history: &History, observed: &Observed) {
-        // The profile and the cluster number their nodes differently. The profile's node 0 is the first primary, which
-        // `observed.node_names` names `n1`. If that is the cluster's node 2, then 0 and 2 swap numbers, and all other nodes
-        // keep theirs.
+        // The profile and the cluster index their nodes differently. The profile's node 0 is the primary at the start
+        // of the load, which `observed.node_names` calls `n1`. If that is the cluster's node 2, then 0 and 2 swap
+        // indexes, and all other nodes keep theirs.
         let first_primary = observed.node_names.iter().position(|it| it == "n1").unwrap_or(0);
         let profile_index = |node| {
             if node == 0 {
@@ -211,12 +211,12 @@ impl Measures {
             push_counts.entry(route.stamp).and_modify(|count| *count += 1);
         }
         // Each write counts as having reached its writer, and every node to which a push brought it. To reach all nodes
-        // it needs `observed.live_replicas_per_shard` copies, the average number of live replicas of a shard.
+        // it needs a copy at each live replica of its shard.
         let copies_by_rumor = writes.len() + push_counts.values().sum::<usize>();
         let all_copies = writes.len() as f64 * observed.live_replicas_per_shard;
         self.rumor_missed_percent = (all_copies > 0.0)
             .then(|| rounded(100.0 * (1.0 - copies_by_rumor as f64 / all_copies).max(0.0)));
-        // `history.arrivals_by_node` has an entry for each live node, with its arrival time for each write.
+        // The writes whose rumor missed a node. `history.arrivals_by_node` has one entry for each live node.
         let incomplete_rumors = writes
             .iter()
             .filter(|(.., stamp)| push_counts[stamp] + 1 < history.arrivals_by_node.len());

@@ -4,8 +4,8 @@
 //! user's program. So they all share one definition of each metric. (`--peak` and `--challenge` have their own
 //! results.)
 //!
-//! An *attached* run measures a running cluster (`--attach`). A *layout* is a number of shards and replicas, which the
-//! code also calls a `shape`.
+//! An *attached* run measures a running cluster (`--attach`). A *layout* is a number of shards and replicas, and has
+//! the type `Shape`. The JSON field `layout` holds more: a `Footprint`, which is the shape with its measured costs.
 //!
 //! Convergence times depend on when a write counts as having arrived at a node, and there are two definitions:
 //!
@@ -198,8 +198,9 @@ impl Run {
         } else if is_unsharded && !needs_real_reads {
             Staleness::from_arrival_times(&history)
         } else if point.shape.is_some() && !needs_real_reads {
-            // The report shows this layout beside the unpartitioned one, whose total the previous branch computes for
-            // reads right at the acknowledgement. To be comparable, count only such reads here too.
+            // The report shows this partitioned layout beside the unpartitioned one. For that one, `from_arrival_times`
+            // gives the stale share of reads that start right at the acknowledgement. To be comparable, count only such
+            // reads here too.
             Staleness::of_reads_at_once(&observed.reads)
         } else {
             Staleness::of_reads(&observed.reads)
@@ -257,8 +258,8 @@ impl Run {
     /// nodes form an undisturbed full mesh of equal links, and the model is cheap enough to simulate.
     pub(in crate::lab) fn epidemic_model(&self) -> Option<Model> {
         let Self { result, detail, .. } = self;
-        // A run has `latency_ms` only if its links are equal and undisturbed. An older report lacks that field even
-        // then, but has `rounds_expected`, from a model that assumed a latency of zero.
+        // A run has `latency_ms` only if its links are equal and undisturbed. An older report never has that field. It
+        // marks such a run by `rounds_expected`, which came from a model that assumed a latency of zero.
         let latency = detail.measures.latency_ms.or(result.rounds_expected.map(|_| 0.0))?;
         let latency_rounds = latency / result.interval_ms;
         // `classic` means synchronous rounds, in which each node contacts as many random partners as the fan-out.

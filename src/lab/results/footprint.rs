@@ -57,8 +57,8 @@ pub(in crate::lab) struct ShardResult {
 }
 
 impl Footprint {
-    /// Builds the footprint of one run. `memory` has the bytes of each node, and `sharded_result` the measurements of each
-    /// shard. With `expects_refusals`, unacknowledged writes are expected and do not spoil a shard's verdict.
+    /// Builds the footprint of one run. `memory` has the bytes of each node, and `sharded_result` the measurements of
+    /// each shard. With `expects_refusals`, unacknowledged writes do not spoil a shard's verdict.
     pub(in crate::lab) fn of_run(
         shape: Shape,
         placement: &Placement,

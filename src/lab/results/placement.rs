@@ -137,7 +137,7 @@ impl ShardNodes {
                 (replica.strong_status(), replica.unready_reason(now))
             })?;
             let is_becoming_voter = unready == Some(Unready::NotVoting);
-            // With `Posture::Held`, the replica holds or refuses requests.
+            // `Posture::Held` is the service state `Wait` or `Halted`: the replica holds or refuses requests.
             if is_becoming_voter || status.switching || status.posture == Posture::Held {
                 return None;
             }

@@ -1,8 +1,8 @@
 //! The data behind the charts of one `compare` run, reduced to a bounded size however many writes and nodes it had.
 //!
-//! Charts over time divide the run into equal time *slots*. Charts per peer show each peer in a *lane*. The input is
-//! the run's `History`. Its `writes` say when each write was issued and acknowledged, and its `arrivals_by_node` says when each
-//! write arrived at each live node.
+//! Charts over time divide the run into *buckets* of equal length. Charts per peer show each peer in a *lane*. The
+//! input is the run's `History`, which says when each write was issued and acknowledged, and when it arrived at each
+//! live node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ const LANES_MAX: usize = 10;
 /// The most nodes of a graph that is drawn.
 pub(in crate::lab) const GRAPH_NODES_MAX: usize = 40;
 
-/// The number of time slots into which a run is divided.
+/// The number of time buckets into which a run is divided.
 const TIME_BUCKETS: usize = 80;
 
 /// Plot data of one run. The first three fields are distributions: the percentiles 0 to 100, in ms. If some writes
@@ -42,8 +42,8 @@ pub(in crate::lab) struct Plots {
     /// How the write with the median time to all nodes spread. `worst_write` is the same for the slowest write.
     pub(in crate::lab) median_write: Option<Propagation>,
     pub(in crate::lab) worst_write: Option<Propagation>,
-    /// Only if a node fails during the load: for each time slot, its middle in seconds and the longest write latency in
-    /// ms of a write issued in it. The latency is `None` if such a write was never acknowledged.
+    /// Only if a node fails during the load: for each time bucket, its middle in seconds and the longest write latency
+    /// in ms of a write issued in it. The latency is `None` if such a write was never acknowledged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) waits: Vec<(f64, Option<f64>)>,
     /// The edges of the topology, unless it is the mesh or too large to draw.
@@ -65,9 +65,9 @@ pub(in crate::lab) struct Timeline {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::lab) struct Lane {
     pub(in crate::lab) name: String,
-    /// Per slot, the greatest age of a write that the peer lacked.
+    /// Per time bucket, the greatest age of a write that the peer lacked.
     pub(in crate::lab) lag_ms: Vec<f64>,
-    /// Slots in which a write issued here was not acknowledged within a second.
+    /// The time buckets in which a write issued here was not acknowledged within a second.
     pub(in crate::lab) unavailable: BTreeSet<usize>,
 }
 
@@ -78,8 +78,8 @@ pub(in crate::lab) struct Propagation {
     /// Peer names and arrival times: the writer, then the others in order of arrival.
     pub(in crate::lab) arrivals: Vec<(String, Option<f64>)>,
     /// For each of `arrivals`: the index in `arrivals` of the peer from which the write came, and whether a push or a
-    /// round made the last hop. `arrivals` may omit some peers of a large cluster. If it omits the sender, the index is
-    /// that of the last listed peer through which the write had passed.
+    /// round made the last hop. `arrivals` may omit some peers of a large cluster. Suppose that the write went from A
+    /// to B to C, and B is omitted. C's entry then has the index of A.
     #[serde(default)]
     pub(in crate::lab) routes: Vec<Option<(usize, Carrier)>>,
 }
@@ -118,7 +118,7 @@ impl Plots {
             let wait = write.ack.map(|(acked, _)| acked.saturating_sub(issued));
             let bucket = (write.planned.at.as_secs_f64() / bucket_seconds) as u32;
             let longest = longest_waits.entry(bucket).or_insert(wait);
-            // One unacknowledged write makes the whole slot `None`.
+            // One unacknowledged write makes the whole bucket `None`.
             *longest = longest.zip(wait).map(|(one, other)| one.max(other));
         }
         let waits = longest_waits.into_iter().map(|(bucket, wait)| {
@@ -183,7 +183,7 @@ impl Plots {
 }
 
 impl Lane {
-    /// Builds the lane of `node`, for a run of `seconds`. `arrival_times` holds the node's arrival time for each write.
+    /// Builds the lane of `node`, for a run of `seconds`. `arrival_times` has an entry for each write.
     fn new(
         name: String,
         node: usize,
@@ -206,8 +206,8 @@ impl Lane {
             let Some((acked, _)) = write.ack else { continue };
             let from = if is_slow { acked.as_secs_f64() } else { from };
             let until = arrived_at.map_or(seconds, |at| at.as_secs_f64());
-            // The peer lacked the write from `from` to `until`. In each of those slots, record the age that the write
-            // reached.
+            // The peer lacked the write from `from` to `until`. In each bucket of that period, record the age that the
+            // write reached.
             for index in bucket_of(from)..=bucket_of(until) {
                 let bucket_end = (index + 1) as f64 * bucket_seconds;
                 let age = until.min(bucket_end) - from;

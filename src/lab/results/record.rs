@@ -304,7 +304,7 @@ impl Recorder {
         classify_writes(&traces, &reached_all_at, &final_states)
     }
 
-    /// Adds up what [`Self::finish_shard`] found for each shard.
+    /// Adds up what `finish_shard` found for each shard.
     pub(in crate::lab) fn combine_shards(&self, shards: &[Measured]) -> Measured {
         let traces: Vec<Trace> = self.writes.iter().map(|trace| *trace.lock()).collect();
         let (gap, span) = gap_and_span(&traces);
@@ -725,7 +725,7 @@ pub(in crate::lab) mod tests {
     }
 }
 
-/// Adds each item to the first group whose first item is `is_alike` to it, or else to a new group.
+/// Adds each item to the first group whose first item `is_alike`, or else to a new group.
 pub(in crate::lab) fn groups_of<T>(
     items: impl IntoIterator<Item = T>,
     is_alike: impl Fn(&T, &T) -> bool,
@@ -758,7 +758,8 @@ pub(crate) struct Observed {
     pub(crate) reads: Vec<Read>,
     /// The combined result, if the run was evaluated shard by shard. A node then stores only the writes of its own
     /// shards, so its arrival times are incomplete. Such a run therefore has no plots per node. Its stale reads are
-    /// counted from `reads`, even in eventual mode, where they are otherwise derived from the arrival times.
+    /// counted from `reads` in both modes, whereas an unsharded run in eventual mode can derive them from the arrival
+    /// times.
     pub(crate) sharded_result: Option<Measured>,
 }
 

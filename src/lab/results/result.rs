@@ -207,8 +207,8 @@ pub struct Percentiles {
 }
 
 impl Verdict {
-    /// Returns the verdict on a run. With `expects_refusals`, unacknowledged writes are expected and do not count against it.
-    /// For example, a node that is cut off in strong mode must refuse writes.
+    /// Returns the verdict on a run. With `expects_refusals`, unacknowledged writes do not count against it. For
+    /// example, a node that is cut off in strong mode must refuse writes.
     pub fn of(measured: &Measured, expects_refusals: bool) -> Self {
         if measured.lost > 0 {
             Verdict::Lost

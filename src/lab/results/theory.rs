@@ -79,7 +79,7 @@ impl RoundsExpected {
 /// The most clusters (sets of phases) that are simulated. The fifth and ninety-fifth percentile of the runs' medians
 /// are then ranks 10 and 190.
 const CLUSTERS_MAX: usize = 200;
-/// How many writes are simulated in each cluster of up to [`SMALL_CLUSTER_NODES_MAX`] nodes.
+/// How many writes are simulated in each cluster of up to `SMALL_CLUSTER_NODES_MAX` nodes.
 const WRITES_PER_SMALL_CLUSTER: usize = 250;
 /// Above this cluster size, a write costs more to simulate and varies less, so fewer writes are enough.
 const SMALL_CLUSTER_NODES_MAX: usize = 32;
@@ -215,6 +215,7 @@ impl Model {
                 }
                 for _ in 0..self.classic_fanout.unwrap_or(1).clamp(1, nodes - 1) {
                     let partner = cycles[node].next(node, nodes, rng);
+                    // The initiator gives its delta with push, and takes the partner's with pull.
                     let directions = [
                         (self.strategy.gives(), node, partner, push_delay),
                         (self.strategy.takes(), partner, node, pull_delay),

@@ -504,7 +504,7 @@ impl Attached<'_> {
             fanout: self.axes.fanouts.first().and(point.config.fanout),
             overlay: has_overlay.then(|| point.overlay(session.ids().into())),
             // With `--consistency majority`, a write waits for copies on half of the replicas, rounded down. With the
-            // writer's own copy, that is a majority.
+            // writer's own copy, that is a majority. `--attach` refuses the only other guarantee, `session`.
             copies: point
                 .conditions
                 .guarantee
@@ -531,7 +531,7 @@ impl Attached<'_> {
         }
     }
 
-    /// Whether any requested mode differs from the cluster's current one.
+    /// Whether the mode of any `--consistency` value (`axes.consistencies`) differs from the cluster's current one.
     fn switches_mode(&self, cluster: &Description) -> bool {
         self.axes.consistencies.iter().any(|level| level.mode != to_consistency(cluster.mode))
     }

@@ -77,8 +77,8 @@ impl<B: Testbed> Clients<'_, B> {
             if nodes.iter().any(|node| outages.stays_up(*node)) {
                 nodes.retain(|node| outages.stays_up(*node));
             }
-            // All appends come from one writer, so they all count as client 0 and pick the same node. `client_rng(client)`
-            // later chooses the node to read at. The bitwise NOT gives this choice an independent seed.
+            // All appends come from one writer, so they all count as client 0 and pick the same node. The bitwise NOT
+            // gives this choice a seed of its own, because `client_rng(client)` later chooses the node to read at.
             let client = if self.is_append_workload() { 0 } else { operation.index };
             PlannedWrite {
                 node: self.client_rng(!client).choice(nodes).unwrap_or(operation.node),
@@ -250,8 +250,8 @@ impl<B: Testbed> Clients<'_, B> {
         )
     }
 
-    /// Returns a random node that has this role in the shard of the client's key. It prefers nodes that are not
-    /// scheduled to fail, and among those, nodes other than the client's own.
+    /// Returns a random node that has this role in the shard of the operation's key. It prefers nodes that are not
+    /// scheduled to fail, and among those, nodes other than the one that the operation was planned for.
     fn node_with_role(
         &self,
         role: ReadAt,

@@ -44,7 +44,7 @@ use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
 
 pub use crate::lab::error::MeasureError;
 
-/// The number of concurrent handshakes is this budget divided by the number of link ends, n × (n − 1). That gives 2 at
+/// Limits the number of concurrent handshakes times the number of link ends, n × (n − 1). That allows 2 handshakes at
 /// 100 nodes, and 33 at 25. All nodes use one network thread, and a burst of handshakes that delays it makes their
 /// failure detectors suspect each other.
 const HANDSHAKES_TIMES_LINK_ENDS_MAX: usize = 20_000;
@@ -142,8 +142,9 @@ struct RealTestbed<'a> {
     /// The silenced nodes, which still run but are cut off from the network. Each has its traffic counters from the
     /// moment that it was silenced.
     silenced_nodes: Mutex<BTreeMap<usize, (Node, TrafficCounters)>>,
-    /// A network profile names nodes by number, and the run chooses which node is the profile's node 0. This is that
-    /// node's index in `nodes`. It swaps numbers with the node at index 0, and every other node's number is its index.
+    /// The index in `nodes` of the node that plays node 0 of the network profile, which names nodes by number. Suppose
+    /// that this is 2. Then `nodes[2]` is the profile's node 0, `nodes[0]` is its node 2, and every other node's number
+    /// is its index.
     profile_node_zero: Mutex<usize>,
     /// Holds the data directories. Nodes have them only if one joins or returns after the load.
     data_folder: Option<TempDir>,
@@ -425,6 +426,7 @@ async fn link_all(nodes: &[Node]) -> Result<(), MeasureError> {
         }
         let concurrent_handshakes =
             (HANDSHAKES_TIMES_LINK_ENDS_MAX / wanted).max(CONCURRENT_HANDSHAKES_MIN);
+        // `linked / 2` links are up, and the other dials so far are handshakes in progress.
         let new_dials = (linked / 2 + concurrent_handshakes).saturating_sub(dial_count);
         for (node, peer) in pairs.by_ref().take(new_dials) {
             nodes[node].dial(nodes[peer].address());

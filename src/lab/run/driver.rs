@@ -130,9 +130,9 @@ pub(in crate::lab) async fn measure(
     let voters = Some(first_shard.voters.len()).filter(|count| *count > 0);
     run.detail.measures.voters = voters;
     run.detail.measures.voters_down = voters.and(Some(voters_down));
-    // Only an experiment that compares layouts gives its points a `shape`: the numbers of shards and replicas. Unlike
-    // `point.layout()`, a shape can also describe an unpartitioned cluster. The `Footprint` in `detail.layout` is that
-    // shape with the run's memory use, traffic and tolerated failures.
+    // `point.shape`, the numbers of shards and replicas, is present only if the experiment compares layouts. It is then
+    // present for the unpartitioned cluster too, for which `point.layout()` is `None`. The JSON's `layout` is a
+    // `Footprint`: the shape with the run's memory use, traffic and tolerated failures.
     run.detail.layout = point.shape.map(|shape| {
         Footprint::of_run(
             shape,

@@ -19,9 +19,9 @@ pub(in crate::lab) struct RunState {
     /// The run's number, from 0.
     pub(in crate::lab) run: usize,
     pub(in crate::lab) workload: Workload,
-    /// The planned writes. None is planned for a node that `--down N` stops.
+    /// No write is planned for a node that `--down N` stops.
     pub(in crate::lab) planned_writes: Vec<PlannedWrite>,
-    /// The planned reads of a mixed workload. `PlannedWrite` describes a read too.
+    /// Only a mixed workload has these. `PlannedWrite` describes a read too.
     pub(in crate::lab) planned_reads: Vec<PlannedWrite>,
     /// The nodes in a random order. `--down N` stops the first N.
     pub(in crate::lab) failure_order: Vec<usize>,

@@ -278,7 +278,7 @@ impl RunState<'_> {
         Ok(())
     }
 
-    /// Polls one server for each write that arrives on `issued_writes`, until it has returned them all or polling ends.
+    /// Polls one server for each of the `issued_writes`, until it has returned them all or polling ends.
     fn poll_server(
         &self,
         server: usize,

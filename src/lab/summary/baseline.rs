@@ -184,8 +184,8 @@ impl Baseline {
     }
 
     /// Undoes two changes to the load, if the baseline predates them. One is that YCSB workloads now put less load on
-    /// their hottest keys (`zipf_ranks`). The other is that a node that is going to fail now serves clients until it
-    /// does. A baseline from before that change lacks the count `stranded`.
+    /// their hottest keys; an older baseline lacks `zipf_ranks`. The other is that a node that is going to fail now
+    /// serves clients until it does; an older baseline lacks the count `stranded`.
     fn align_load(&self, point: &mut Point, notes: &mut Vec<&'static str>) {
         let details = || self.runs.iter().map(|it| &it.detail);
         // Here and below, `take` switches the newer behaviour off, and tells whether it was on.
@@ -262,9 +262,10 @@ impl Baseline {
 /// Copies the load parameters (`--writes`, `--rate`, `--keys`, `--values`) from the baseline to `config`. Returns the
 /// flags that changed, with their values.
 ///
-/// Only the baseline's runs of the same kind of experiment count: with the same workload, and with or without a node
-/// that catches up. `axes` says which kind the current one is. A parameter is left alone if the user has set it, or if
-/// one of those runs already has its current value.
+/// Only the baseline's runs of the same kind of experiment count. They must have one of the current workloads
+/// (`axes.workloads`), and have a node that catches up exactly if the current experiment has one
+/// (`axes.missed_write_counts`). A parameter is left alone if the user has set it, or if one of those runs already has
+/// its current value.
 pub(crate) fn adopt_load(
     config: &mut CompareConfig,
     axes: &Axes,

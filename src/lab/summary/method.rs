@@ -1,6 +1,6 @@
 //! The sentences that say how a comparison was measured, for the terminal and the HTML report.
 //!
-//! A `Row` is the repeated runs of one configuration, and its `swept_axes` lists the numeric parameters that the rows'
+//! A `Row` is the repeated runs of one configuration, and its `swept_axes` are the numeric parameters that the rows'
 //! labels name. With `Swept::MissedWrites`, the load is the writes that an absent node misses. Each row's label then
 //! gives their number, so these sentences leave it out.
 

@@ -108,7 +108,6 @@ impl Row {
         let Run { result: first, detail: Detail { conditions, .. }, .. } = &runs[0];
         let measures = Measures::combine(&details().map(|it| it.measures).collect::<Vec<_>>());
         let saturation = warnings::describe_saturation(&runs[0], &summary, busy_percent, &measures);
-        // `describe_shortfall` describes unacknowledged, unfinished and lost writes, and a verdict that is not ok.
         let shortfall = warnings::describe_shortfall(&runs);
         let unanswered_reads = measures.reads_unanswered.filter(|it| *it > 0).zip(measures.reads);
         let unanswered = unanswered_reads
@@ -300,7 +299,7 @@ impl Row {
         }
     }
 
-    /// Formats `conflicts` as a table cell.
+    /// Formats `conflict_percent` as a table cell.
     pub(in crate::lab) fn conflicts_cell(&self) -> String {
         self.conflict_percent().median.map_or("-".to_owned(), share)
     }

@@ -89,7 +89,7 @@ pub(in crate::lab) fn describe_saturation(
             .map(|it| {
                 format!("the program's reads were {} ms apart (p99), unless it blocks", short(it))
             }),
-        // Late writes suggest a busy machine, unless they were late because they waited for a connection to an external
+        // Writes that were issued late suggest a busy machine, unless they waited for a connection to an external
         // store.
         describe_issue_lag(summary).filter(|_| !lacks_connections(run, summary)),
     ];
@@ -99,7 +99,7 @@ pub(in crate::lab) fn describe_saturation(
     (!measures_catch_up).then(|| format!("{SATURATED}: {signs}; the times are too high"))
 }
 
-/// Returns the caveats that follow from how a row was measured. `run` is its first run. `swept_axes` lists the numeric
+/// Returns the caveats that follow from how a row was measured. `run` is its first run. `swept_axes` are the numeric
 /// parameters, such as the fan-out, that appear in the rows' labels.
 pub(in crate::lab) fn method_caveats(
     run: &Run,

@@ -139,7 +139,6 @@ struct State {
 
 /// The mDNS socket for one interface and IP version.
 struct Channel {
-    /// The interface's index and name.
     interface_index: u32,
     interface_name: String,
     family: IpFamily,
@@ -497,8 +496,8 @@ impl Net {
         }
         let mut state = self.inner.discovery.0.lock();
         if announcement.node == self.node_id() {
-            // Our id at another address means a copy of our data directory. Dial the copy, so that the handshake
-            // decides which node stays.
+            // Our id at another address means a duplicate: a node that runs on a copy of our data directory. Dial it,
+            // so that the handshake decides which node stays.
             let local = self.local_address();
             let address = best_address(announcement, from, interface_index, local);
             let duplicate_address =

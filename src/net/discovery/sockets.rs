@@ -24,7 +24,7 @@ const MULTICAST_TTL: u32 = 255;
 /// The maximum number of interfaces in use, each with up to two sockets. A machine with more interfaces, as for its
 /// containers, uses those with the lowest indexes.
 const INTERFACES_MAX: usize = 64;
-/// How long a probe waits for its own packet to loop back.
+/// How long a test of a socket waits for its own packet to loop back.
 const LOOPBACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The name prefixes of tunnels, and of the bridges of containers and virtual machines.

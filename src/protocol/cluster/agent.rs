@@ -42,8 +42,8 @@ const NODES_UNCHANGED_TIME: Duration = Duration::from_millis(500);
 /// How long a *resting* node, one that shut down cleanly, keeps its replicas: long enough for a reboot.
 const REPLACE_RESTING_AFTER: Duration = Duration::from_secs(60);
 
-/// How long a node counts as new after it joins a cluster whose shards are already placed. A new node may be only
-/// temporary, so the planner avoids giving new nodes a majority of a shard's replicas.
+/// How long a node counts as new (a *visitor*) after it joins a cluster whose shards are already placed. It may be only
+/// temporary, so the planner avoids giving visitors a majority of a shard's replicas.
 const VISITOR_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a committed proposal proves that the table is current.
@@ -71,13 +71,12 @@ pub(crate) struct Draft {
     /// The incarnation of the node's control replica, which goes into the tickets of routed writes.
     pub(super) incarnation: u64,
     /// A cap on the number of voters that a data shard needs in order to serve, so that it does not wait for nodes that
-    /// are down or do not exist. It is the number of nodes that are up, but at least half the replica count (rounded
-    /// up), and at most the number of nodes in the table.
+    /// are down or do not exist: `min(max(nodes up, ceil(replicas / 2)), nodes in the table)`.
     pub(super) voters_needed_max: usize,
     /// The shards that lack a replica and have a live node that could take it.
     pub(super) repairable_shards: BTreeSet<ShardId>,
-    /// Set by each replica as it visits the draft: its own state. `follow_table` then takes it out, and passes it to
-    /// that shard's route.
+    /// An extra result of `Host::reconcile`: the state of the replica that has just edited the draft. `follow_table`
+    /// takes it out, and passes it to that shard's route.
     pub(super) own_replica: Option<OwnReplica>,
     /// Whether a recent commit has proved that the table is the latest.
     is_proven_current: bool,
@@ -332,8 +331,8 @@ impl NodeAgent {
         }
     }
 
-    /// Returns the time until the next pass. `needs_early_tick` says whether a request is waiting for a replica or is about
-    /// to be hedged.
+    /// Returns the time until the next pass. A route `needs_early_tick` while a request is waiting for a replica or is
+    /// about to be hedged.
     pub(crate) fn pass_interval(&self, needs_early_tick: bool) -> Duration {
         match (needs_early_tick, self.stored_table.table.is_at_rest()) {
             (true, _) => PASS_INTERVAL_MIN,

@@ -47,7 +47,7 @@ pub(crate) trait Host {
     fn routed(&self) -> Vec<ShardId>;
 
     /// Calls `change` on a shard's route. Then sends the messages and delivers the outcomes that `change` has put into
-    /// the `RouteOutput` output.
+    /// the `RouteOutput`.
     fn with_route(
         &mut self,
         shard: ShardId,

@@ -7,8 +7,8 @@
 //! A leaving replica runs its own *hand-over*: it gives up its vote, and makes sure that the serving replicas have all
 //! its writes. A replica *confirms* another's writes by reporting that it has them durably (see `confirm`).
 //!
-//! No state here is persisted: after a crash, the next action is derived from the placement table. In this file, `step`
-//! gives access to the shard, its output and the time, and `draft` is the node's pending edit of the table.
+//! No state here is persisted: after a crash, the next action is derived from the placement table. A `Draft` is the
+//! node's pending edit of that table.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -91,11 +91,11 @@ impl Mover {
                 && self.confirmation.poll(cx, placement.changed_in, placement.serving(), outbox)
         };
         self.stage = match self.stage {
-            // Before the replica leaves the roster, the log must no longer need its vote. Its successor may have to
-            // catch up from it, and would accept no writes from a former member.
+            // Before the replica leaves the roster, the log must no longer need its vote. The voter that replaces it
+            // may have to catch up from this replica, and would accept no writes from a former member.
             //
-            // Its handshakes with all serving replicas must also be complete (`is_open_to`), because a handshake may
-            // start a resync that changes this replica's data.
+            // Its handshakes with all serving replicas must also be complete, so that writes flow both ways, because a
+            // handshake may start a resync that changes this replica's data.
             HandOverStage::InRoster
                 if !cx.shard.has_vote()
                     && placement.serving().all(|node| cx.shard.is_open_to(node))

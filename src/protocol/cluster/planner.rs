@@ -6,14 +6,14 @@
 //! node moves no more replicas than necessary.
 //!
 //! A node that is merely down keeps its replicas. There are two exceptions: a node that blocks a mode switch
-//! ([`leave_out_of_switch`]), and a *resting* node, which has shut down cleanly ([`remove_resting`]).
+//! (`leave_out_of_switch`), and a *resting* node, which has shut down cleanly ([`remove_resting`]).
 //!
 //! A *visitor* is a node that was added recently and may soon leave again. The planner avoids placing a shard's
 //! majority on visitors.
 //!
-//! In this file, a *join* is a new replica that is catching up (`Role::Joining`). A shard is *open* once its first
-//! replicas have connected and it takes requests, *settled* once it has reached the table's mode, and *at rest* if it
-//! is both and no replica is moving.
+//! A *joining* replica is a new one that is catching up (`Role::Joining`). A shard is *open* once its first replicas
+//! have connected and it takes requests, *settled* once it has reached the table's mode, and *at rest* if it is both
+//! and no replica is moving.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,11 +29,11 @@ use crate::protocol::model::majority::Tally;
 /// The most replicas that catch up at one node at the same time, so that the node can still serve its clients.
 const JOINING_PER_NODE_MAX: usize = 2;
 
-/// Removes the nodes in `departed`, which have left or were retired, from the table and from all shards.
+/// Removes the `departed` nodes, which have left or were retired, from the table and from all shards.
 ///
-/// If all serving replicas of a shard were on such nodes, those replicas stay listed, because a node may return with
-/// the data. A node without a data directory (`is_volatile`) loses its data when it stops, so from wire `level` 22 its
-/// replicas are removed even then. A shard that is left without any replica restarts empty.
+/// If all serving replicas of a shard were on such nodes, the shard is *lost*. Those replicas stay listed, because a
+/// node may return with the data. A node without a data directory (`is_volatile`) loses its data when it stops, so from
+/// wire `level` 22 its replicas are removed even then. A shard that is left without any replica restarts empty.
 pub(crate) fn remove_departed(table: &mut Table, departed: &BTreeSet<NodeId>, level: u8) {
     let may_restart_empty = level >= LEVEL_22;
     let is_volatile =
@@ -72,8 +72,8 @@ pub(crate) fn leave_out_of_switch(
 /// only if it can serve in the meantime, and a node that is `up` is free to take the replacement.
 ///
 /// A node that is about to stop calls this too, and passes itself as `stopping`. Then only the shards that cannot serve
-/// without that node are changed. In any other shard, `plan` might put the replacement on the stopping node. In these
-/// it cannot, because that node already has a replica of each.
+/// without the stopping node are changed. The stopping node already has a replica of each of those, so `plan` cannot
+/// put the replacement on it, as it might in any other shard.
 pub(crate) fn remove_resting(
     table: &mut Table,
     layout: Layout,
@@ -150,10 +150,11 @@ pub(crate) fn follow_consistency_flags(table: &mut Table, resting: &BTreeSet<Nod
 /// Records a registered node's `--consistency` flag.
 ///
 /// Suppose that the nodes start with `--consistency strong`, and an operator later runs `quorumor mode eventual`. The
-/// flags must not undo that command, so `follow_consistency_flags` ignores the flag that the cluster applied last (`Table::flag`).
-/// But if the nodes are then restarted without the flag, and later with it again, that is a new request. So when a
-/// node's flag changes to the last applied one, and too few nodes were running with it for a switch, this clears
-/// `Table::flag`.
+/// flags must not undo that command, so `follow_consistency_flags` ignores the flag that the cluster applied last
+/// (`Table::flag`). But if the nodes are then restarted without the flag, and later with it again, that is a new
+/// request. So this function clears `Table::flag` if both hold:
+/// - the node's flag changes to `Table::flag`;
+/// - before that change, too few nodes were running with the flag for a switch.
 pub(crate) fn record_consistency_flag(
     table: &mut Table,
     node: NodeId,
@@ -190,7 +191,7 @@ pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
         }
     }
     // Do not balance while a repair is waiting. It waits because its target node already has `JOINING_PER_NODE_MAX`
-    // joins, and a balancing move could take the next turn there.
+    // joining replicas, and a balancing move could take the next turn there.
     while !has_waiting_repairs && planner.balance(&mut table.shards) {}
     if table.shards.iter().all(|placement| !placement.is_moving()) {
         while spread_primaries(&mut table.shards) {}
@@ -302,7 +303,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Corrects a shard's replica count, whether too high or too low, or moves its replica off a draining node. Returns
-    /// false if the move must wait because the target node has too many joins.
+    /// false if the move must wait because the target node has too many joining replicas.
     fn repair_or_drain(&mut self, shard_index: usize, placement: &mut Placement) -> bool {
         let draining_node = placement.serving().find(|node| self.draining.contains(node));
         let copies = placement.members.len();
@@ -339,8 +340,9 @@ impl<'a> Planner<'a> {
         let Some(load_max) = self.loads.values().map(|load| load.replica_count).max() else {
             return false;
         };
-        // Ignore a visitor that cannot take over any replica from the fullest nodes without its shard depending on
-        // visitors. It would remain the least loaded node, and since moves go only to such nodes, nothing could move.
+        // Ignore a visitor if every replica that it could take over from the most loaded nodes would make a shard
+        // depend on visitors. Such a visitor would remain the least loaded node, and since moves go only to the least
+        // loaded nodes, nothing could move.
         let can_take = |node: NodeId| {
             !self.visitors.contains(&node)
                 || shards.iter().any(|placement| {
@@ -366,7 +368,7 @@ impl<'a> Planner<'a> {
         found.map(|(placement, to, from)| self.add_joining(placement, to, Some(from))).is_some()
     }
 
-    /// Finds a move of shard `shard_index` from a node with `load_max` replicas to one with `load_min`. Returns `(to, from)`.
+    /// Finds a move of one shard from a node with `load_max` replicas to one with `load_min`. Returns `(to, from)`.
     fn balancing_move(
         &self,
         shard_index: usize,
@@ -400,8 +402,8 @@ impl<'a> Planner<'a> {
 }
 
 /// Makes one change towards an even spread of the preferred primaries. A node *leads* a shard if it is that shard's
-/// preferred primary. Afterwards one node leads one shard fewer, and a node that led at least two fewer than it leads
-/// one more. Returns false if no such change is possible.
+/// preferred primary. The change takes a node that leads `n` shards and a node that leads at most `n - 2`. Afterwards
+/// the first leads one shard fewer, and the second one more. Returns false if no such change is possible.
 ///
 /// A node can lead only shards of which it has a replica, and the two nodes may have no shard in common. So a
 /// breadth-first search finds a chain: for example, A hands one shard to B, and B hands another to C.

@@ -6,12 +6,13 @@
 //! load balancer.
 //!
 //! `server::admin::ready` runs these steps in order. They are separate functions because each needs a different lock,
-//! or the answers of other nodes. A function named `..._starting` returns what the start-up still waits for, or `None`.
+//! or the answers of other nodes. A function named `..._startup_wait` returns what the start-up still waits for, or
+//! `None`.
 //!
-//! 1. [`of_node`].
-//! 2. Only until the start-up has ended once with a quorum: [`replica_startup_wait`] for each serving replica, and then, if
-//!    [`expects_quorum`], [`cluster_startup_wait`] and [`voters_startup_wait`].
-//! 3. [`replica`] for each serving replica.
+//! 1. `of_node`.
+//! 2. Only until the start-up has ended once with a quorum: `replica_startup_wait` for each serving replica, and then,
+//!    if [`expects_quorum`], `cluster_startup_wait` and `voters_startup_wait`.
+//! 3. `of_replica` for each serving replica.
 
 use super::overview::Overview;
 use super::report::Reports;
@@ -36,7 +37,7 @@ pub(crate) enum Readiness {
 /// Checks a node's readiness by its replica of the control shard.
 ///
 /// A new cluster *forms*, that is, assigns its shards to nodes, only when enough nodes have started. A node that waits
-/// only for those (`overview.missing_node_count`) is ready, because an orchestrator would otherwise never start them.
+/// only for further nodes to start is ready, because an orchestrator would otherwise never start them.
 pub(crate) fn of_node(overview: &Overview, control: &Shard, now: Time) -> Readiness {
     // A node cannot become a voter without a quorum, so that reason counts only if a quorum can be expected.
     let is_relevant = |reason: &Unready| expects_quorum(overview) || *reason != Unready::NotVoting;
@@ -78,8 +79,8 @@ pub(crate) fn replica_startup_wait(
 /// Returns what a starting node still waits for in the control shard: its own vote there, or a change of the placement
 /// table.
 pub(crate) fn cluster_startup_wait(overview: &Overview, control: &Shard) -> Option<String> {
-    // `of_node` has checked the start-up of the control replica, which includes its vote. But that start-up may have ended
-    // before the control shard had a log, so check the vote again.
+    // `of_node` has checked the start-up of the control replica, which includes its vote. But that start-up may have
+    // ended before the control shard had a log, so check the vote again.
     if must_wait_for_control_vote(control, overview) {
         return Some("not yet an up-to-date voter of the control shard".to_owned());
     }
@@ -96,7 +97,6 @@ pub(crate) fn voters_startup_wait(overview: &Overview, reports: &Reports) -> Opt
 
 /// Whether a serving replica can answer requests now. On `Undecided`, the caller finds out with a linearizable read.
 pub(crate) fn replica(of_replica: &Shard) -> Readiness {
-    // `is_data_shard` holds for the data replicas of a partitioned cluster, whose members the placement table decides.
     let is_data_shard = of_replica.launch_options().is_some_and(|launch| launch.is_data_shard);
     let reason = match of_replica.halt_reason() {
         Some(reason) => reason,
@@ -110,10 +110,12 @@ pub(crate) fn replica(of_replica: &Shard) -> Readiness {
 
 /// Whether this node's start-up must wait for a vote in the control shard.
 ///
-/// `Shard::is_voter_setup_pending` says that the node has yet to become a working voter, or that the voter set is changing. For a
-/// node that the log counts on (`Shard::has_vote`), that is the answer. A non-voter could wait for ever, because after
-/// its replica's start-up it is not told when a change of the voters is complete. So it waits only while the shard has
-/// too few voters to survive a failure, although it could have enough.
+/// It can wait only while the voter setup is pending: the node has yet to become a working voter, or the voter set is
+/// changing.
+/// - A node whose vote the log needs (`Shard::has_vote`) waits for that whole time.
+/// - A non-voter could then wait for ever, because after its replica's start-up it is not told when a change of the
+///   voters is complete. So it waits only while the shard has too few voters to survive a failure, although it could
+///   have enough.
 fn must_wait_for_control_vote(control: &Shard, overview: &Overview) -> bool {
     let has_too_few_voters = overview.up.len().min(control.config().voters)
         >= FAULT_TOLERANT_VOTERS_MIN

@@ -65,7 +65,7 @@ pub(crate) enum ReplicaDisposition {
 /// The partitioning state of one replica: its peers, its routed requests and the progress of its move.
 #[derive(Debug)]
 pub(crate) struct ReplicaAgent {
-    /// All of the node's links, with their round trips. Only the links to `members` become peers of the shard.
+    /// All of the node's links, with their round trips. Only the links to `peers` are reported to the shard as up.
     links: BTreeMap<NodeId, Duration>,
     /// The other nodes that this replica replicates with; see `wanted_peers`.
     peers: BTreeSet<NodeId>,
@@ -275,7 +275,8 @@ impl ReplicaAgent {
         std::mem::take(&mut self.outbox)
     }
 
-    /// Makes `peers` the shard's peers: reports linked new members to the shard as up, and former ones as down.
+    /// Replaces the shard's peers. Of those that have a link, reports the new ones to the shard as up, and the former
+    /// ones as down.
     fn set_peers(&mut self, cx: &mut ReplicaContext<'_>, peers: BTreeSet<NodeId>) {
         for peer in peers.symmetric_difference(&self.peers) {
             match self.links.get(peer) {
@@ -292,12 +293,12 @@ impl ReplicaAgent {
 
 /// Returns what the node's route needs to know about its local replica, or `None` if the replica has no usable writes.
 ///
-/// This also takes from the shard the dots of any late writes that it has just finished with (`resumed_late_dots`). The
-/// route then sends this node's clients only to replicas that have those dots.
+/// If the replica had late writes and has just resumed serving, this also takes the dots of those writes from the shard
+/// (`resumed_late_dots`). The route then sends this node's clients only to replicas that have those dots.
 fn take_own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
     // A replica that does not serve may have been away, and missed a mode switch. The node's table may be too old to
-    // show that. So such a replica reports its epoch only after a handshake with a serving one. That does not apply
-    // once it has begun to leave the roster.
+    // show the switch. So such a replica reports its epoch only after a handshake with a serving one, or once it has
+    // begun to leave the roster.
     let has_handshake = |node| {
         shard
             .gossip()
@@ -321,8 +322,7 @@ fn take_own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<Ow
 /// Returns the other members that a replica should replicate with.
 fn wanted_peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeSet<NodeId> {
     let me = shard.config().node;
-    // A replica may not vouch for its data if part of its journal is lost, or while it resyncs. Both count as damaged
-    // here.
+    // A replica cannot vouch for its data if part of its journal is lost, or while it resyncs.
     let cannot_vouch = !shard.state().may(Duty::Vouch);
     // A delta is arriving (`progress`), or one has arrived completely (`deltas_filled`).
     let has_copy_begun = shard.progress().is_some() || shard.counters().deltas_filled > 0;
@@ -337,8 +337,8 @@ fn wanted_peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) ->
         {
             driver.into_iter().collect()
         }
-        // A damaged replica resyncs from one of its peers. That should not be a joining replica, which may still be
-        // empty. So leave out the joining replicas while another replica serves.
+        // A replica that cannot vouch resyncs from one of its peers. That peer should not be a joining replica, which
+        // may still be empty. So leave out the joining replicas while another replica serves.
         Some(_) if cannot_vouch && placement.serving().any(|node| node != me) => others
             .filter(|(_, role)| !matches!(role, Role::Joining { .. }))
             .map(|(node, _)| *node)

@@ -86,8 +86,7 @@ pub(crate) struct Calls<T> {
     /// One for each call. An entry becomes `None` once its call is answered.
     requesters: Vec<Option<T>>,
     bytes: usize,
-    /// The client whose calls were added last: its id, the index of its first call, and whether any of its calls
-    /// writes.
+    /// The run that was added last: its client's id, the index of its first call, and whether any of its calls writes.
     last_run: Option<(u64, usize, bool)>,
 }
 
@@ -131,8 +130,9 @@ pub(crate) struct Route<T> {
     paused_until: BTreeMap<NodeId, Time>,
     /// The replicas that recently could not store writes, and when. Other replicas are preferred to them.
     unwritable_at: BTreeMap<NodeId, Time>,
-    /// A replica that has this node's recent writes, and gets all requests because another has declined a batch for
-    /// lack of them. It is cleared when no recent write is left, or when the list of replicas changes.
+    /// Set when a replica declines a batch because it lacks this node's recent writes: another replica, which has such
+    /// a write and now gets all requests. It is cleared when no recent write is left, or when the list of replicas
+    /// changes.
     pinned_replica: Option<NodeId>,
     recent_writes: Vec<RecentWrite>,
     /// The unfinished batches by id, and their total size. A batch gets a new id whenever it is sent again, except as a
@@ -171,7 +171,8 @@ struct PendingBatch<T> {
     bytes: usize,
     /// When the calls reached this node.
     received_at: Time,
-    /// When the batch was last sent. Once the batch is in doubt, retries no longer update this.
+    /// When the batch was last sent, from which the deadline for `UNKNOWN` is derived. Once the batch is in doubt,
+    /// retries no longer update this, because an earlier attempt may have been executed.
     maybe_executed_since: Time,
     /// When the batch began to look for a replica.
     search_began_at: Time,
@@ -462,8 +463,8 @@ impl<T> Route<T> {
         let mut unanswered_tickets =
             Vec::from_iter(self.pending_batches.values().filter_map(|it| it.first_ticket));
         unanswered_tickets.sort_unstable_by_key(|it| it.number);
-        // The node's own replica numbers its tickets separately, under `Ticket::sender_of`. The route needs a different
-        // sender id, and uses the bitwise NOT of that one.
+        // A ticket names its sender. The node's own replica numbers its tickets separately, under the sender id
+        // `Ticket::sender_of`. The route needs a different sender id, and uses the bitwise NOT of the replica's.
         let sender = (self.epoch, !Ticket::sender_of(self.me), incarnation);
         let mut next_ticket = self.ticket_issuer.issue(
             sender,
@@ -523,6 +524,7 @@ impl<T> Route<T> {
         // If the only replica that has the batch answers all of it in this message, its reads cannot be out of order.
         let is_sole_reply = answers_whole_batch && pending.hedge.second_replica.is_none();
         for (index, reply) in replies {
+            // A voided call counts as returned, and is sent again under the term that the reply carries.
             if let Reply::Void(term) = reply
                 && pending.requesters.get(index as usize).is_some_and(Option::is_some)
             {
@@ -600,18 +602,19 @@ impl<T> Route<T> {
                 pending.refused_by.push(from);
                 let needs_space =
                     pending.calls.iter().any(|it| Task::needs_disk_space(&it.operation));
-                // A replica that is only short of space refuses writes that need space, but still accepts deletes. Such
-                // a replica is in `unwritable_at` too. A batch that needs no space therefore ignores that list, and
-                // gives up only once every replica has refused this very batch.
+                // `unwritable_at` also lists a replica that is only short of space, and so still accepts deletes. A
+                // batch that needs no space therefore ignores `unwritable_at`, and gives up only once every replica has
+                // refused this very batch.
                 let has_no_replica_left = if needs_space {
                     self.writable_replicas().next().is_none()
                 } else {
                     self.replicas.iter().all(|it| pending.refused_by.contains(it))
                 };
                 if has_no_replica_left {
-                    // Fail the writes that need space, and retry the other calls, such as deletes, without them. If it
-                    // was the deletes that were refused, or if they could overtake a write that is in doubt, retry only
-                    // the reads.
+                    // Normally only the writes that need space fail, and the other calls, such as deletes, are sent
+                    // again. But all writes fail, and only the reads are sent again, in two cases: no call needs space,
+                    // so it was the deletes that were refused; or the batch is in doubt, so a delete could overtake an
+                    // earlier write.
                     let should_resend: fn(&Call) -> bool = if needs_space && !pending.is_in_doubt {
                         |call| !Task::needs_disk_space(&call.operation)
                     } else {
@@ -664,9 +667,9 @@ impl<T> Route<T> {
                 self.transfers.is_overdue(sent_at + REPLY_TIMEOUT, pending.progress_at, now)
             })
         };
-        // Take only one batch out of `self.pending_batches` at a time. Sending it may issue tickets. Each new ticket names the
-        // oldest ticket in `self.pending_batches`, and the log rejects all older ones from then on. If other batches were taken
-        // out as well, the log could reject their tickets.
+        // Take only one batch out of `self.pending_batches` at a time, because sending it may issue tickets. Each new
+        // ticket names the oldest ticket in `self.pending_batches`, and the log rejects all older ones from then on. If
+        // other batches were taken out as well, the log could reject their tickets.
         for id in Vec::from_iter(self.pending_batches.iter().filter(is_due).map(|(id, _)| *id)) {
             let Some(pending) = self.pending_batches.remove(&id) else { continue };
             match pending.target {
@@ -748,8 +751,8 @@ impl<T> Route<T> {
         self.replicas.iter().filter(|node| !self.unwritable_at.contains_key(node))
     }
 
-    /// Resends the unanswered calls that `should_resend` selects, as a new batch. The other calls fail with `failure`, or
-    /// with `UNKNOWN` if they have a ticket and are in doubt.
+    /// Resends the unanswered calls that `should_resend` selects, as a new batch. The other calls fail with `failure`,
+    /// or with `UNKNOWN` if they have a ticket and are in doubt.
     fn resend_or_fail(
         &mut self,
         now: Time,

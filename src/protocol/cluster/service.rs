@@ -6,9 +6,6 @@
 //! Clients must read their own writes. Suppose that a node routes a write to replica A, and the client's next read to
 //! replica B, before gossip has brought the write there. The second batch lists the write's dot (`Batch::after`). B
 //! lets the batch wait briefly for that write, and declines it if the write does not arrive.
-//!
-//! The parameter `step` is the shard with the context of its current input. It is unrelated to `task.step`, which is
-//! what a task does.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -183,7 +180,7 @@ impl BatchExecutor {
     }
 
     /// Returns the reason why `batch` cannot be executed now. Without a batch, returns a reason that applies to every
-    /// batch of the node `sender`.
+    /// batch of `sender`.
     pub(super) fn decline_reason(
         &self,
         shard: &Shard,
@@ -257,6 +254,7 @@ impl BatchExecutor {
         batch: &Batch,
     ) -> Option<Outcome> {
         let (kind, ticket) = (call.kind, call.ticket.as_deref().copied());
+        // `dice` is the task's random seed.
         let moment = Moment { wall: cx.wall, dice: self.rng.u64(..) };
         // An unwritable node refuses all writes. One that is only short of disk space refuses those that add data.
         let shortage = || cx.shortage_reason.filter(|_| task.step.needs_disk_space());
@@ -341,8 +339,8 @@ fn decline_if_unwritable(
         // has closed.
         return Some(Decline::Loading);
     }
-    // Release 0.2.0 cannot decode `Decline::Unwritable`. So below level 22 the batch is accepted, and `submit` fails
-    // each such write separately.
+    // Release 0.2.0 cannot decode `Decline::Unwritable`. So below wire level 22 the batch is accepted, and `submit`
+    // fails each such write separately.
     (cx.shard.wire_level() >= LEVEL_22).then(|| Decline::Unwritable(reason.to_owned()))
 }
 

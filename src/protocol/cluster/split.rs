@@ -136,6 +136,7 @@ fn split_by_keys<'a>(layout: Layout, task: &Task<'a>) -> Split<'a> {
         match operation {
             Operation::Keys(Keys::Delete(_)) => (|keys| Operation::Keys(Keys::Delete(keys)), true),
             Operation::Keys(Keys::Exists(_)) => (|keys| Operation::Keys(Keys::Exists(keys)), true),
+            // `Keys::Versions` is `WATCH`.
             Operation::Keys(Keys::Versions(_)) => {
                 (|keys| Operation::Keys(Keys::Versions(keys)), false)
             }

@@ -180,13 +180,14 @@ impl Placement {
         })
     }
 
-    /// Whether the shard is open and all its serving replicas are on nodes that are `departed`.
+    /// Whether the shard is open and all its serving replicas are on nodes that have left or were retired.
     pub(crate) fn is_lost(&self, departed: &BTreeSet<NodeId>) -> bool {
         self.is_open && self.serving().all(|node| departed.contains(&node))
     }
 
     /// Whether the shard can serve in `mode` with only the nodes that are `up`. Strong mode needs a majority of the
-    /// voters, whose number is the largest odd number up to the replica count.
+    /// voters, whose number is the largest odd number up to the replica count. For example, 4 replicas have 3 voters
+    /// and need 2.
     pub(crate) fn is_served_by(&self, up: &BTreeSet<NodeId>, mode: Mode, layout: Layout) -> bool {
         let needed = if mode == Mode::Strong { layout.replicas().div_ceil(2) } else { 1 };
         self.serving().filter(|node| up.contains(node)).count() >= needed
@@ -212,7 +213,7 @@ impl Placement {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoredTable {
     pub(crate) table: Table,
-    /// The version of `TABLE_KEY` in the store, on which a proposal's compare-and-set depends.
+    /// The `WATCH` hash of `TABLE_KEY` in the store, on which a proposal's compare-and-set depends.
     watch_hash: Version,
 }
 
@@ -221,7 +222,7 @@ pub(crate) struct StoredTable {
 pub(crate) struct Proposal {
     /// The new table's version.
     pub(crate) version: u64,
-    /// The version that `TABLE_KEY` must still have.
+    /// The `WATCH` hash that `TABLE_KEY` must still have.
     expected_watch_hash: Version,
     bytes: Vec<u8>,
 }
@@ -276,6 +277,7 @@ impl Proposal {
 
     /// Whether `outcome` says that the table was written.
     pub(crate) fn is_committed(outcome: &Outcome) -> bool {
+        // As with `EXEC`, the answer is an array unless the watched key has changed.
         matches!(outcome.answer, Ok(Answer::Array(_))) && !outcome.written.is_empty()
     }
 }

@@ -75,6 +75,7 @@ fn shard_troubles(
     shard: ShardId,
     placement: &Placement,
 ) -> Vec<Trouble> {
+    // Departed nodes have left or were retired. A node in neither set is down.
     let (up, departed) = (&overview.up, &overview.departed);
     let is_lost = placement.is_lost(departed);
     // The planner's next step would restart the shard without data, which closes it to requests at first.
@@ -113,6 +114,7 @@ fn shard_troubles(
             all.push(Trouble::Down(node));
             continue;
         }
+        // A node's `condition` is the part of its report on its links, its disk and its loading replicas.
         if reports.condition(node).is_some_and(|it| it.unwritable.is_some()) {
             all.push(Trouble::Unwritable(node));
         }

@@ -131,8 +131,8 @@ struct Plan {
 
 impl<'a> MergedOrphans<'a> {
     fn merge(orphans: &'a [(Stamp, Field, Content)], history: Option<&'a History>) -> Self {
-        // The newest `SET` or `DEL` among the orphans supersedes the older orphans. To decide which are older, `superseding_threshold`
-        // returns a cell's own stamp or, for a count, its *start stamp*: the stamp at which its origin began the
+        // The newest `SET` or `DEL` among the orphans supersedes the older orphans. An orphan's age is its
+        // `superseding_threshold`: its own stamp or, for a count, its *start stamp*, at which its origin began the
         // running total. End markers, which only record that the key expired, are dropped too.
         let whole_key_orphans = orphans.iter().filter(|(_, field, _)| field.is_whole_key());
         let whole_key_stamp = whole_key_orphans.map(|(stamp, ..)| *stamp).max();
@@ -183,7 +183,7 @@ impl<'a> MergedOrphans<'a> {
     }
 
     /// Takes the `stamp` of the visible cell in `field`, and returns it if that cell can conflict with the orphans.
-    /// Returns `None` if the orphans come after the cell, which is so in two cases:
+    /// Returns `None` if the orphans causally follow the cell, which is so in two cases:
     ///
     /// - The orphans' writers had seen the cell.
     /// - An earlier `Adopt` made the cell from another orphan, which these writers had seen or written. The cell then
@@ -229,7 +229,8 @@ impl<'a> MergedOrphans<'a> {
             // turned that version into a merged count.
             Some((value, _)) => role::is_merged_count(&Content::from(value)),
             // The key has no version of this count. If the orphan's total includes earlier increments, the cluster may
-            // have deleted or merged those. So only a count that began with the orphan's own write is safe.
+            // have deleted or merged those. So only a count that began with the orphan's own write is safe. Such a
+            // count stores no start stamp.
             None => {
                 !role::lacks_start_stamp(content)
                     || view.cell(&Field::whole_key()).is_some_and(is_not_a_number)
@@ -327,8 +328,9 @@ impl<'a> MergedOrphans<'a> {
             let source = self.dots.get(&Field::whole_key()).copied();
             cx.with_source_orphan(source, |cx| cx.put(key, Field::whole_key(), content));
         } else if self.kind.is_some() {
-            // The orphans may create the key. If it is absent or expired, first make sure that no expired content or
-            // old TTL returns with them. The cell that does this gets the oldest orphan as its source.
+            // The orphans may create the key. If it is absent or expired, `prepare_new_key` first writes a cell that
+            // keeps expired content or an old TTL from returning with them. That cell gets the oldest orphan as its
+            // source.
             let oldest = self.cells.iter().min_by_key(|(_, (stamp, _))| *stamp);
             let source = oldest.and_then(|(field, _)| self.dots.get(field).copied());
             cx.with_source_orphan(source, |cx| cx.prepare_new_key(key));
@@ -338,6 +340,7 @@ impl<'a> MergedOrphans<'a> {
             cells.clone().filter(|(field, _)| !field.is_whole_key() && kind_of(field).is_some());
         let (values, removals): (Vec<_>, Vec<_>) =
             elements.partition(|(_, content)| content.value().is_some());
+        // A replaced key has lost its old elements already.
         let removals = removals.into_iter().filter(|_| !plan.replaces_key);
         for (field, content) in values.into_iter().chain(removals) {
             let source = self.dots.get(field).copied();
@@ -348,8 +351,7 @@ impl<'a> MergedOrphans<'a> {
         let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
         match deadline.map(|(_, content)| content.value()) {
             Some(Some(value)) if cx.kind(key).is_some() => cx.expire(key, role::deadline(value)),
-            // The orphan removes the TTL, as `PERSIST` or emptying the key does. Despite its name, this call only
-            // removes the TTL.
+            // The orphan removes the TTL, as `PERSIST` or emptying the key does.
             Some(None) => cx.remove_any_ttl(key),
             _ => {}
         }

@@ -69,7 +69,7 @@ pub(crate) enum Step<'a> {
     },
     /// A transaction. Its steps cannot be transactions or waits.
     Batch {
-        /// The keys that must be unchanged, with their versions from `WATCH`.
+        /// The keys that must be unchanged, each with the hash that it had at `WATCH`.
         #[serde(borrow)]
         watched: Vec<(Database, Argument<'a>, Version)>,
         steps: Vec<Step<'a>>,
@@ -145,8 +145,8 @@ impl<'a> Step<'a> {
     }
 
     /// Whether the step is refused while disk space is low. This includes a script that may write, unless it has the
-    /// flag `allow-oom`. The memory limit is checked only at a script's first write. That would not work for disk
-    /// space, because the script may run at another replica than the one whose disk is full.
+    /// flag `allow-oom`. The check cannot wait for the script's first write, as that of the memory limit does, because
+    /// the script may run at another replica than the one whose disk is full.
     pub(crate) fn needs_disk_space(&self) -> bool {
         self.may_grow()
         || self.any(|step| {
@@ -236,6 +236,7 @@ impl<'a> Step<'a> {
                 Some(direct::needs_strong_error(&describe_command()))
             }
             _ if decides_locally => None,
+            // `needs_order` returns a reason if the command needs a total order of writes, as `SETNX` does.
             Self::Command(arguments) => Some(arguments.needs_order()?.refusal(&describe_command())),
             Self::Operation(operation) => {
                 Some(operation.needs_order()?.refusal(&describe_command()))
@@ -338,8 +339,8 @@ impl<'a> Step<'a> {
 
 impl<'a> Task<'a> {
     /// Creates a task. Only an operation with a default context can use the short, plain encoding. So for a single
-    /// operation this resets the context, except for the database, and for `decides_locally` if the operation needs it.
-    /// In particular, `is_copy` has no effect on such a task.
+    /// operation this resets the context, except for the database, and for `decides_locally` if eventual mode would
+    /// refuse the operation without it. In particular, `is_copy` has no effect on such a task.
     #[inline]
     pub(crate) fn new(context: Context, step: Step<'a>) -> Self {
         let context = match &step {
@@ -464,9 +465,10 @@ impl<'a> Task<'a> {
         if self.step.is_write() || self.step.needs_whole_store() {
             return None;
         }
-        // Pass `Mode::Strong` to skip the `refusal` check. The origin is never used, because nothing is written.
+        // Pass `Mode::Strong` to skip the `refusal_text` check. The origin is never used, because nothing is written.
         let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0).into());
         cx.context = self.context;
+        // The extent is how much of a key the command touches at most.
         let extent = || match &self.step {
             Step::Operation(operation) => operation.extent(),
             Step::Command(arguments) => arguments.extent(),

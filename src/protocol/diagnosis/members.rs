@@ -86,8 +86,8 @@ impl Members {
         nodes.into_iter().filter(|node| !self.up.contains(node)).collect()
     }
 
-    /// Returns the service level, situation and step for a node without any finding. `mode` is a phrase such as "strong
-    /// mode".
+    /// Returns the service level, situation and (no) advice for a node without any finding. `mode` is a phrase such as
+    /// "strong mode".
     pub(super) fn summary(&self, mode: &str) -> (Service, String, Option<Action>) {
         let (linked_count, absent_count) = (self.up.len() - 1, self.absent.len());
         let relation = if self.awaits_round { "Linked" } else { "In sync" };

@@ -2,7 +2,8 @@
 //!
 //! `status`, the log, errors, `/ready`, `doctor` and the dashboard all show this [`Diagnosis`]. A *finding* is one
 //! problem. `replica` looks for findings in one replica, `shards` in the placement table of a partitioned cluster, and
-//! [`Diagnoser`] reports the most serious one. The advice is a [`Action`] rather than text, so that a test can follow it.
+//! [`Diagnoser`] reports the most serious one. The advice is an [`Action`] rather than text, so that a test can follow
+//! it.
 
 mod members;
 mod replica;
@@ -56,7 +57,7 @@ pub(crate) struct Diagnosis {
     /// A sentence with the facts.
     pub(crate) situation: String,
     pub(crate) action: Option<Action>,
-    /// The step as a sentence, or empty.
+    /// The action as a sentence, or empty.
     pub(crate) advice: String,
     /// The situation without the parts that change with every write, such as the wait for a round.
     pub(crate) stable_situation: String,

@@ -1,7 +1,7 @@
 //! Diagnoses why one replica does not serve. The first reason that applies is reported.
 //!
-//! A `Finding` is the description of a problem, what clients get meanwhile (`Service`), and possibly a `Action`: advice
-//! to the operator, such as which nodes to start. `Action::start` returns `None` if there is no node to start.
+//! A `Finding` is the description of a problem, what clients get meanwhile (`Service`), and possibly an `Action`:
+//! advice to the operator, such as which nodes to start. `Action::start` returns `None` if there is no node to start.
 
 use super::{Action, Finding, Members, Service, is_or_are};
 use crate::protocol::command::operation::Mode;
@@ -55,9 +55,9 @@ pub(super) fn check_quorum(shard: &Shard, members: &Members) -> Option<Finding> 
         })
     });
     unreachable_majority.or_else(|| {
-        // Enough voters are linked, but too few of them can vote. One cause is that a voter has lost its consensus
-        // records, and with them its vote, which is reported here. The other is that a voter has not completed its
-        // handshake with this replica yet, which needs no operator.
+        // Enough voters are linked, but too few of them can vote. If a voter has lost its consensus records, and with
+        // them its vote, that is reported here. Otherwise a voter has only not completed its handshake with this
+        // replica yet, which needs no operator.
         let voters = || shard.ledger().voter_set.values().copied();
         let (absent, has_lost_votes) = (members.absent_among(voters()), shard.knows_lost_votes());
         let description = "too few of the reachable voters still have their votes";

@@ -26,8 +26,9 @@
 //! x until the exchange completes, which may never happen.
 //!
 //! An interrupted exchange merges no vector, but the writes that it delivered stay. The receiver merges a vector only
-//! if all chunks belong to one exchange, and that exchange answers a digest that the receiver has sent since its start.
-//! An answer to a digest from before a restart omits the cells that the node had then, and may have lost since.
+//! if all chunks belong to one exchange, and that exchange answers a digest that the receiver has sent since it last
+//! started. An answer to a digest from before a restart omits the cells that the receiver had then, and may have lost
+//! since.
 //!
 //! Flow control is by credit: the receiver's acknowledgement of a chunk lets the sender send another, with up to
 //! [`CREDIT_CHUNKS`] in flight. So an exchange takes little memory at either end and in the network, and a slow
@@ -68,7 +69,7 @@ pub const EXCHANGES_MAX: usize = 8;
 
 /// An exchange is aborted once more than this many replacements for overwritten cells are queued.
 ///
-/// This happens when a bulk transfer is much slower than the write rate. The next exchange has less to send.
+/// This happens when a large delta is sent much more slowly than clients write. The next exchange has less to send.
 const REPLACEMENTS_MAX: usize = 1 << 20;
 
 /// The maximum number of gaps between received chunks. Reordering cannot cause this many, because only
@@ -105,8 +106,8 @@ pub(crate) struct Outgoing {
     unsent_ranges: VecDeque<(Origin, u64, u64)>,
     /// The dots of the cells that have overwritten unsent cells. They are sent after `ranges`.
     replacements: BTreeSet<Dot>,
-    /// The stamp of the write for which `next_dot` has last added all stored cells to `replacements`, so that they go
-    /// into one chunk.
+    /// The stamp of the write whose stored cells `next_dot` has most recently added to `replacements`. It adds all of
+    /// them, so that they go into one chunk.
     queued_whole_write: Option<Stamp>,
     next_chunk_number: u32,
     /// How many more chunks may be sent before the receiver acknowledges one.
@@ -313,7 +314,8 @@ impl Exchanges {
     /// Whether another multi-chunk delta may be sent to `peer`: the limit is not reached, and no delta to that peer has
     /// begun or had credit within `RESTART_AFTER`.
     pub(crate) fn may_send_multi_chunk(&self, peer: NodeId, now: Time) -> bool {
-        // A deadline is `PATIENCE` after the exchange's last activity.
+        // A deadline is `PATIENCE` after the exchange's last activity. So this is `now < last activity +
+        // RESTART_AFTER`.
         let is_active = |entry: &Outgoing| now + PATIENCE < entry.deadline + RESTART_AFTER;
         self.outgoing.len() < EXCHANGES_MAX
             && !self.outgoing.iter().any(|(to, entry)| *to == peer && is_active(entry))
@@ -472,8 +474,8 @@ impl Outgoing {
         let mut bytes = 0;
         while let Some(dot) = self.next_dot(store) {
             // The sums into which a fold has merged counts all have one stamp. They are not one write, so a chunk may
-            // end between them. Such a cell is recognized by its origin: the replica has folded (`floor` is above 0),
-            // and its vector no longer lists that origin.
+            // end between them. Such a cell is recognized by its origin: the replica has folded (`floor`, which
+            // identifies the latest fold, is above 0), and its vector no longer lists that origin.
             let is_folded_cell = || {
                 self.captured.as_ref().is_some_and(|captured| {
                     captured.vector.origin(dot.origin).is_none()
@@ -489,8 +491,8 @@ impl Outgoing {
             let Some((stamp, cell)) = store.cell(dot) else { break };
             self.advance_past(dot);
             // If this tombstone comes from the key's expiry, include the end marker that records the expiry. The marker
-            // is sent without the other cells of its write. Those may come later, because an expired key is invisible
-            // anyway.
+            // is sent without the other cells of its write. Those cells may come later, because an expired key is
+            // invisible anyway.
             if cell.content == Content::Tombstone
                 && let Some(end_marker) = store.covering_end_marker(dot)
                 && let Some((end_marker_stamp, cell)) =

@@ -24,8 +24,8 @@ use crate::protocol::state::Replicated;
 /// fetch, unless its cells are large.
 const FAR_BEHIND_DOTS: u64 = 1_000;
 
-/// For a small replica, `FAR_BEHIND_DOTS` is too lax a test of whether its copy is nearly complete. So `peers_far_ahead` also
-/// reports a peer while this node lacks more than one dot of the target for every this many dots that it has.
+/// For a small replica, `FAR_BEHIND_DOTS` is too lax a test of whether its copy is nearly complete. So
+/// `peers_far_ahead` also reports a peer while `missing dots of its target > own dots / STORED_DOTS_PER_MISSING`.
 const STORED_DOTS_PER_MISSING: u64 = 10;
 
 /// How long after its first link a node counts as returning: long enough to meet the other members.

@@ -33,10 +33,12 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 
 /// How many times this node rewrites its roster entry for one peer after a tie of their Lamport counters.
 ///
-/// If a peer does not know this node's entry, and the peer's counter is above the entry's, another member's write may
-/// have replaced the entry. This node then writes it again. If the two counters are equal, the entry may also have
-/// lost, to a write with the same counter. The rewritten entry may lose too, if a member retires this node meanwhile,
-/// so one retry is not enough. The retries are limited because a peer with a full roster accepts none of them.
+/// Suppose that a peer does not know this node's entry. If the peer's counter is above the entry's, another member's
+/// write may have replaced the entry, so this node writes it again. In a *tie*, the two counters are equal. The entry
+/// may then have lost to a write with the same counter, so it is rewritten too.
+///
+/// One retry is not enough, because the rewritten entry may also lose, if a member retires this node meanwhile. The
+/// retries are limited because a peer with a full roster accepts none of them.
 const COUNTER_TIES_MAX: u8 = 4;
 
 /// What a handshake has changed on a link.
@@ -91,7 +93,8 @@ impl Gossip {
             link.sent_clearance != Some((origin, clearance, we_await_full_copy));
         let has_changed = (was_accepting, was_sending) != (accepts_writes, sends_writes);
         // Remember the peer's vector as the incoming direction opens. Every later delta from the peer is built from a
-        // state at least this recent.
+        // state at least this recent. It serves only to judge whether a delete has lost a conflict
+        // (`Peers::any_had_both`), so it is not needed without tombstones.
         if accepts_writes && !was_accepting && state.store().tombstones() > 0 {
             link.vector_at_open.clone_from(their_vector);
         }
@@ -245,8 +248,8 @@ impl Gossip {
     }
 
     /// Like `close`, but the peer keeps its clearance, so it need not rewrite its roster entry. It is mainly used while
-    /// the two ends have applied different folds. `must_adopt_fold` says whether the peer must adopt this node's fold. Returns
-    /// whether that flag has changed.
+    /// the two ends have applied different folds. `must_adopt_fold` says whether the peer must adopt this node's fold.
+    /// Returns whether that flag has changed.
     pub(crate) fn suspend(
         &mut self,
         state: &mut Replicated,

@@ -139,8 +139,9 @@ impl Gossip {
         &self.arrivals
     }
 
-    /// Opens this interval's rounds. `scheduled_partner` is the partner that the scheduler picked from all peers. With a graph or
-    /// classic rounds, this node picks random neighbours instead, and uses `scheduled_partner` only if it has none.
+    /// Opens this interval's rounds. `scheduled_partner` is the one that the scheduler picked from all peers. With a
+    /// graph or classic rounds, this node picks random neighbours instead, and uses `scheduled_partner` only if it has
+    /// none.
     pub(crate) fn open_timed_rounds(
         &mut self,
         state: &mut Replicated,
@@ -153,8 +154,8 @@ impl Gossip {
             (false, Some(_)) => 1,
             (true, _) => state.config().fanout,
         };
-        // The scheduler prefers peers that have had no round. Record one for `scheduled_partner` even if it is not contacted, or it
-        // would be drawn every time.
+        // The scheduler prefers peers that have had no round. Record one for `scheduled_partner` even if it is not
+        // contacted, or it would be picked every time.
         self.peers.record_round(scheduled_partner);
         let partners = self.random_neighbours(state, count);
         for partner in partners.iter().chain(partners.is_empty().then_some(&scheduled_partner)) {

@@ -96,8 +96,8 @@ pub(crate) struct Peer {
 /// The live peers, and the order in which they become partners for rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    /// The sorted ids of the live peers. With `default_link`, it also lists this node and nodes that are down, because all
-    /// nodes of a large simulation then share one list to save memory.
+    /// The sorted ids of the live peers. With `default_link`, it also lists this node and nodes that are down, because
+    /// all nodes of a large simulation then share one list to save memory.
     ids: Arc<Vec<NodeId>>,
     /// The state of each peer. `None` marks a node in `ids` that is not a live peer, which happens only with `default_link`.
     links: BTreeMap<NodeId, Option<Peer>>,

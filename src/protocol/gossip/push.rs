@@ -134,8 +134,8 @@ impl Pushes {
             let receiver_count: usize =
                 output.send.iter().filter(|it| is_push(it)).map(|it| it.to.len()).sum();
             let pause = PAUSE_PER_PEER * receiver_count.min(PAUSE_PEERS_MAX) as u32;
-            // The new pause counts from the end of the previous one, not from now. After a quiet time it is therefore
-            // over already, and a second push may follow this one at once. Only the third has to wait.
+            // The new pause counts from the end of the previous one, not from now. So after a quiet time the new pause
+            // is over already, and a second push may follow this one at once. Only the third has to wait.
             self.pause_until = (self.pause_until.min(now) + pause).max(now);
         }
         if bytes >= VALUE_BYTES_MIN && output.send.iter().any(pushes_large_value) {
@@ -231,8 +231,8 @@ impl Gossip {
             let receivers: Arc<[_]> = self.peers.receivers().collect();
             let striped_count = state.transfers().forwarders(now, &receivers, bytes).len();
             // Compare how many copies of the value this node has to send. With stripes it sends one copy for all
-            // `striped_count` receivers together, and one for each other receiver. Through the hubs it sends one copy
-            // per hub. Bypass the hubs unless they need fewer copies.
+            // `striped_count` receivers together, and one for each other receiver: `1 + receivers - striped_count`.
+            // Through the hubs it sends one copy per hub. Bypass the hubs unless they need fewer copies.
             if striped_count > 0
                 && receivers.len() - striped_count
                     < Peers::hub_count(receivers.len(), state.config().fanout)

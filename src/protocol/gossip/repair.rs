@@ -135,7 +135,7 @@ impl Gossip {
         is_new
     }
 
-    /// Starts comparing all cells with those of a peer.
+    /// Starts a repair, which compares all cells with those of a peer.
     pub(crate) fn begin_repair(
         &mut self,
         state: &mut Replicated,
@@ -191,7 +191,7 @@ impl Gossip {
         self.repair.record_match(peer);
     }
 
-    /// Cancels the comparison in progress, and forgets all differences.
+    /// Cancels the repair in progress, and forgets all differences.
     pub(crate) fn give_up_repair(&mut self) {
         self.repair.give_up();
     }

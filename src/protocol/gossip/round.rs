@@ -154,7 +154,7 @@ impl Gossip {
         output: &mut Output,
     ) -> bool {
         let (our_hash, our_fingerprint) = state.summary();
-        // A resyncing peer needs a delta even if that delta is empty.
+        // A peer that awaits a full copy needs a delta even if that delta is empty.
         let wants_full_copy = self.peers.live(peer).is_some_and(|it| it.awaits_full_copy);
         if our_hash == hash && !wants_full_copy {
             self.record_lag(state, now, peer, 0);
@@ -285,9 +285,9 @@ impl Gossip {
         let id = ExchangeId(state.rng().u32(..));
         let exchange = Outgoing::new(round, id, captured, theirs, now + PATIENCE);
         let Some(mut exchange) = exchange else { return false };
-        // Once this replica has folded (its `floor` is above 0), its vector no longer lists the folded origins,
-        // although it still stores their cells. Comparing vectors misses those cells, so add them for a peer that wants
-        // everything.
+        // Once this replica has folded (`floor`, which identifies the latest fold, is above 0), its vector no longer
+        // lists the folded origins, although it still stores their cells. Comparing vectors misses those cells, so add
+        // them for a peer that wants everything.
         if state.vector().floor() > 0 && (wants_full_copy || theirs.is_empty()) {
             exchange.add_dots(&state.store().folded_dots(state.vector()).without(theirs));
         }
@@ -488,8 +488,8 @@ impl Gossip {
 
     /// Merges the sender's `vector` at the end of a delta, which marks all its dots as received.
     ///
-    /// That must not happen while some of those writes have yet to come through the log, or this node would claim
-    /// writes that it lacks. So the merge is deferred until this node has the dots in `awaited`, and all that it
+    /// That must not happen while some of those writes have yet to come through the log, or this node's vector would
+    /// list writes that it lacks. So the merge is deferred until this node has the dots in `awaited`, and all that it
     /// refused from the delta.
     pub(crate) fn merge_vector_after(
         &mut self,

@@ -84,7 +84,7 @@ impl Gossip {
         monitor.expires_at = now + IDLE_TIME;
         let (source_rate, source_dots) =
             (state.transfers().incoming_rate(source), *monitor.dot_counts.get(&source)?);
-        // `self.full_copy_source` is set while this replica fetches a full copy to join with its own data. Only a resyncing
+        // `full_copy_source` is set while this replica fetches a full copy to join with its own data. Only a resyncing
         // replica may then switch to another peer.
         let is_source_fixed = self.full_copy_source.is_some() && !state.integrity().is_resyncing();
         // Measuring is not worthwhile if the rest is hardly larger than the padding.
@@ -94,8 +94,7 @@ impl Gossip {
             return None;
         }
         let nearest = monitor.candidates(&self.peers, source, source_dots);
-        // `measure_rate` returns a peer's rate if it is known. Otherwise it requests padding, and a later check gets the
-        // result.
+        // This returns a peer's rate if it is known. Otherwise it requests padding, and a later check gets the result.
         let mut measure_rate =
             |peer| state.transfers_mut().measure_rate_from(now, peer, PaddingBudget::SMALL);
         // Whether a whole copy at `rate` takes under half as long as the rest at `current_rate`.

@@ -6,8 +6,6 @@
 //! must join a full copy (`join`) when it returns.
 //!
 //! Redis' `repl-backlog-size` and PostgreSQL's `max_slot_wal_keep_size` are the same idea.
-//!
-//! A `KeyId` here is a key's position in the store's index.
 
 use std::time::Duration;
 
@@ -47,11 +45,11 @@ pub(crate) struct Backlog {
     configured_limit: Option<usize>,
     /// The bytes that the node's other replicas keep for retired members.
     other_replicas_bytes: usize,
-    /// The bytes of the keys that have expired but are not purged yet. The scan goes by (expiry time, slot).
+    /// The bytes of the keys that have expired but are not purged yet. The scan goes by (expiry time, key id).
     expired: ScannedTotal<(u64, KeyId)>,
     /// The bytes that a fold would free by merging the cells of several origins.
     foldable: ScannedTotal<KeyId>,
-    /// How many members had a backlog at the last call of `step`.
+    /// How many members had a backlog at the last call of `advance`.
     member_count: usize,
     /// When a member last lost its backlog.
     last_dropped_at: Option<Time>,

@@ -43,7 +43,7 @@ pub(crate) struct Usage {
     /// Memory that cannot be evicted now: orphans, and the keys of replicas that are moving, loading or without a
     /// quorum.
     pub(super) pinned_bytes: usize,
-    /// How many keys are not among the `candidate_count` now, but will still free memory: those that are being evicted, and
+    /// How many keys are not in `candidate_count` now, but will still free memory: those that are being evicted, and
     /// the evictable keys of replicas that cannot evict yet.
     pub(super) deferred_key_count: usize,
     /// The number of replicated logs, and the bytes of their tails (the slots kept in memory). All tails together have

@@ -3,7 +3,7 @@
 //! The node's `budget` chooses the keys to evict, the *victims*, among the candidates of all its replicas. An eviction
 //! is an ordinary replicated delete, so all replicas of a shard lose the same keys.
 //!
-//! A *slot* here is a key's position in the store's index. A slot may be empty.
+//! A *key id* is a key's number in the store's index. An id may be unused.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ use crate::protocol::store::usage::Candidate;
 /// Keys are evicted while the live keys take more than this percentage of the limit.
 pub(super) const TARGET_PERCENT: usize = 90;
 
-/// How many random slots are tried for each sampled key.
+/// How many random key ids are tried for each sampled key.
 const TRIES_PER_SAMPLE: usize = 16;
 
 /// The most keys and key bytes in one delete, which then takes about a millisecond.
@@ -146,8 +146,8 @@ impl Eviction {
         // `keys_shown` counts the visible keys, and `keys_ending` those of them that have a TTL.
         let live_key_count = store.keys_shown(wall);
         let candidate_count = if is_volatile { store.keys_ending(wall) } else { live_key_count };
-        // `pinned_bytes` is the memory that cannot be evicted now. `deferred_key_count` counts the keys that are being evicted,
-        // or that can be once the replica may write again.
+        // `pinned_bytes` is the memory that cannot be evicted now. `deferred_key_count` counts the keys that are being
+        // evicted, or that can be once the replica may write again.
         if may_write() {
             Usage {
                 bytes,
@@ -243,7 +243,7 @@ impl Eviction {
             let tried = (0..count * TRIES_PER_SAMPLE).map(|_| rng.usize(..key_id_count));
             found.extend(tried.filter_map(|key_id| self.candidate(state, key_id)).take(count));
         }
-        // If few slots have a candidate, the random tries find fewer than `count`. Scan the store for the rest.
+        // If few ids belong to a candidate, the random tries find fewer than `count`. Scan the store for the rest.
         let missing_count = count.map_or(usize::MAX, |count| count - found.len());
         found.extend(self.candidates_in_order(state).take(missing_count));
         let rank = |candidate: Candidate| {
@@ -266,7 +266,7 @@ impl Eviction {
         Box::new(ranked.into_iter())
     }
 
-    /// Returns the candidates by expiry time for a volatile policy, and otherwise by slot.
+    /// Returns the candidates by expiry time for a volatile policy, and otherwise by key id.
     fn candidates_in_order<'a>(
         &'a self,
         state: &'a Replicated,
@@ -279,7 +279,7 @@ impl Eviction {
         key_ids.filter_map(move |key_id| self.candidate(state, key_id))
     }
 
-    /// Returns the key in `key_id`, if the policy may evict it and it is not a victim already.
+    /// Returns the key with `key_id`, if the policy may evict it and it is not a victim already.
     fn candidate(&self, state: &Replicated, key_id: usize) -> Option<Candidate> {
         state.store().eviction_candidate(key_id, state.wall()).filter(|candidate| {
             (candidate.deadline.is_some() || !self.policy.is_volatile())

@@ -10,26 +10,27 @@
 //!   node that has purged the key no longer knows that it existed, and writes it without an end marker. So before any
 //!   node purges, every member must be ready to drop the expired cells by itself when a new write to the key arrives.
 //!
-//! # Claims
-//! The members agree on what may be purged through *claims*. A member's claim is one cell under a reserved key, which
-//! replicates like any other. It describes many keys at once, by times and version vectors. The member renews it
-//! periodically while expired keys exist, never once per key.
+//! # Watermarks
+//! The members agree on what may be purged through *watermarks* (`store::claim` and `retraction` call a member's
+//! watermarks its *claim*). They are one cell per member under a reserved key, which replicates like any other. They
+//! describe many keys at once, by times and version vectors. The member publishes them periodically while expired keys
+//! exist, never once per key.
 //!
-//! A claim has three parts. An expired key enters them one after the other:
+//! A member's watermarks have three parts. An expired key enters them one after the other:
 //!
-//! 1. `clock_floor` and `stable_dots` are two promises. The member evaluates client requests at the time `clock_floor` or
-//!    later. And it admits no node that lacks the dots in `stable_dots`, which are the dots that it knows to be stable
-//!    (`stability`). They become part of its horizon.
+//! 1. `clock_floor` and `stable_dots` are two promises. The member evaluates client requests at the time `clock_floor`
+//!    or later. And it admits no node that lacks the `stable_dots`, the dots that it knows to be stable (`stability`).
+//!    They become part of its horizon.
 //! 2. `purgeable` is a time and a set of dots. A key is *purgeable* if it expires by that time and the dots of all its
 //!    cells are in that set. With this part the member declares that only nodes that know of the key's expiry will
 //!    still write to it.
-//! 3. `agreed` has the same form. It has the keys that the member has found in part 2 of every member's claim.
+//! 3. `agreed` has the same form. It has the keys that the member has found in every member's part 2.
 //!
 //! To advance part 2, a member needs part 1 from every member's current incarnation and epoch. It also needs all writes
-//! that each member had when it published that claim. It then takes the minimum of their `clock_floor` times and the
-//! intersection of their `stable_dots` vectors. If a write to a key within those bounds arrives later, its writer had all
-//! these cells and considered the key expired. No clock needs to be correct for this. [`GRACE`] bounds how far a clock
-//! may go *back*, or how far the clock of a newly admitted node without a claim may lag.
+//! that each member had when it published that part. It then takes the minimum of their `clock_floor` times and the
+//! intersection of their `stable_dots`. If a write to a key within those bounds arrives later, its writer had all the
+//! key's cells and considered the key expired. No clock needs to be correct for this. [`GRACE`] bounds how far a clock
+//! may go *back*, or how far the clock of a newly admitted node without watermarks may lag.
 //!
 //! Each part changes how the member treats the key:
 //!
@@ -37,9 +38,9 @@
 //!   (`Expiry::purge_before_write`). It no longer needs an end marker for that.
 //! - Once the key is in its part 3, the member knows that no other member needs an end marker either. If it recreates
 //!   the key, it writes a *blank* end marker, which supersedes nothing.
-//! - Once the key is in part 3 of every member's claim, the member purges it (`Shard::expire`). It works in *slices*, a
-//!   bounded number of keys per wake-up. It journals the purged keys, so that older records do not bring them back, and
-//!   does not notify its peers.
+//! - Once the key is in every member's part 3, the member purges it (`Shard::expire`). It works in *slices*, a bounded
+//!   number of keys per wake-up. It journals the purged keys, so that older records do not bring them back, and does
+//!   not notify its peers.
 //!
 //! Without part 3, a write could be lost. Node A purges a key and writes it again. A no longer knows the expiry time,
 //! so its write cannot say that it came after the expiry. Node B still has the key, and recreates it with an end
@@ -48,19 +49,19 @@
 //!
 //! # The fingerprint
 //! One node may have purged a key that another still has, and their fingerprints must be equal all the same. So the
-//! fingerprint leaves out all keys that expire by the greatest `purgeable` time in any member's claim. Claims are
-//! cells, so nodes with equal vectors compute the same time (`store::deadlines`).
+//! fingerprint leaves out all keys that expire by the greatest `purgeable` time of any member. Watermarks are cells, so
+//! nodes with equal vectors compute the same time (`store::deadlines`).
 //!
 //! # After a join
-//! A node that has joined a peer's full copy adopts that peer's claim. The peer does not advance its claim while it
-//! sends the copy. If the join was not part of a resync, other members may rely on the node's own claim. The node then
-//! keeps that claim unless the peer's is further ahead.
+//! A node that has joined a peer's full copy adopts that peer's watermarks. The peer does not advance them while it
+//! sends the copy. If the join was not part of a resync, other members may rely on the node's own watermarks. The node
+//! then keeps its own unless the peer's are further ahead.
 //!
 //! # Strong mode
 //! All writes come from the log, which evaluates TTLs by its own clock. The log must never treat a purgeable key as
 //! live. So a strong epoch starts the log's clock at the latest `purgeable` time of the active members. After that, a
 //! voter declares nothing purgeable beyond the log time that it knows, and a non-voter nothing beyond the voters'
-//! claims.
+//! watermarks.
 //!
 //! Voters purge at different moments, but must get the same result from each log entry. An operation therefore depends
 //! only on visible data. The first write to an absent or expired key uses the same dots at every voter, whether or not
@@ -108,13 +109,13 @@ const GRACE_MIN: Duration = Duration::from_secs(1);
 /// From this percentage of the memory limit on, purging is *urgent*, and uses `GRACE_MIN`.
 const URGENT_PERCENT: usize = 50;
 
-/// The minimum time between two claims of a member. Keys that expire meanwhile go into the next claim together. The
-/// pause does not apply if purging is urgent, or if the claim must be lowered because the clock was set back
-/// (`retraction`).
+/// The minimum time between two publications of a member's watermarks. Keys that expire meanwhile go into the next one
+/// together. The pause does not apply if purging is urgent, or if the watermarks must be lowered because the clock was
+/// set back (`retraction`).
 const PUBLISH_PAUSE: Duration = Duration::from_secs(4);
 
-/// The maximum size of an encoded claim: three vectors of some ten thousand origins. A member whose claim is larger
-/// publishes none, and nothing is purged.
+/// The maximum size of a member's encoded watermarks: three vectors of some ten thousand origins. A member whose
+/// watermarks are larger publishes none, and nothing is purged.
 const WATERMARKS_BYTES_MAX: usize = 1 << 20;
 
 /// The longest time between two checks of the wall clock while any key has a TTL, because the clock may be adjusted.
@@ -135,8 +136,7 @@ const EVENT_DELAY: Duration = Duration::from_millis(50);
 /// The pause between two slices of purging, in which the node serves clients and peers.
 const SLICE_PAUSE: Duration = Duration::from_millis(2);
 
-/// A shard's state for purging expired keys. The store's TTL index is ordered by (expiry time, `KeyId`), where a `KeyId`
-/// is a key's position in the store.
+/// A shard's state for purging expired keys. The store's TTL index is ordered by (expiry time, key id).
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
     /// When to check for expired keys next.
@@ -147,17 +147,17 @@ pub(crate) struct Expiry {
     was_urgent: bool,
     /// The expiry time up to which a member that is short of memory wants keys purged.
     urgent_until: WallTime,
-    /// This node's claim.
+    /// This node's watermarks.
     own_watermarks: ExpiryWatermarks,
-    /// The stamp of that claim's cell, or `None` if this node has never published a claim.
+    /// The stamp of the cell with `own_watermarks`, or `None` if this node has never published any.
     published_stamp: Option<Stamp>,
-    /// When this process last published a claim.
+    /// When this process last published its watermarks.
     published_at: Option<Time>,
-    /// For each member, its latest claim whose cell is stable, with that cell's stamp.
+    /// For each member, its latest watermarks whose cell is stable, with that cell's stamp.
     stable_watermarks: BTreeMap<NodeId, (Stamp, ExpiryWatermarks)>,
     /// The purge in progress, which continues at the next wake-up.
     purge_cursor: Option<PurgeCursor>,
-    /// The first (expiry time, slot) in the TTL index for which no expiry event has been emitted.
+    /// The first (expiry time, key id) in the TTL index for which no expiry event has been emitted.
     event_cursor: (u64, KeyId),
 }
 
@@ -166,16 +166,17 @@ pub(crate) struct Expiry {
 struct PurgeCursor {
     /// The keys that may be purged.
     agreed: Purgeable,
-    /// The first (expiry time, slot) that has not been examined.
+    /// The first (expiry time, key id) that has not been examined.
     from: (u64, KeyId),
 }
 
 impl Expiry {
     /// Restores the expiry state from the store when a shard starts.
     ///
-    /// A directory that was restored from a backup has only other members' claims. Those members may already recreate
-    /// expired keys with a blank end marker or none, and expect every node to drop the old cells by itself. So this
-    /// node adopts the claim that is furthest ahead, as after a join. It skips claims that list dots which it lacks.
+    /// A directory that was restored from a backup has only other members' watermarks. Those members may already
+    /// recreate expired keys with a blank end marker or none, and expect every node to drop the old cells by itself. So
+    /// this node adopts the watermarks that are furthest ahead, as after a join. It skips watermarks that list dots
+    /// which it lacks.
     pub(crate) fn recover(state: &Replicated) -> Self {
         let all_watermarks = state.store().member_watermarks();
         if let Some((_, stamp, _, watermarks)) =
@@ -252,9 +253,9 @@ impl Expiry {
 
     /// Returns the time at which to evaluate a client request made at `wall`.
     ///
-    /// The claims promise that requests are not evaluated before this node's `clock_floor`, or before the greatest
-    /// `purgeable` time of any member (`expiry_watermark`). So an earlier `wall` is raised to that time. It is never
-    /// raised beyond this node's clock, which may have been set back since the promise.
+    /// The watermarks promise that requests are not evaluated before this node's `clock_floor`, or before the greatest
+    /// `purgeable` time of any member (`expiry_watermark`). So an earlier `wall` is raised to the promised time. It is
+    /// never raised beyond this node's clock, which may have been set back since the promise.
     pub(crate) fn evaluation_time(&self, state: &Replicated, wall: WallTime) -> WallTime {
         let promised_time = self.own_watermarks.clock_floor.max(state.store().expiry_watermark());
         wall.max(promised_time.min(state.wall()))
@@ -271,14 +272,14 @@ impl Expiry {
         WallTime(state.wall().0.saturating_sub(grace.as_millis() as u64))
     }
 
-    /// Whether this member, or another that waits for its claim, needs the memory of expired keys.
+    /// Whether this member, or another that waits for its watermarks, needs the memory of expired keys.
     fn is_urgent(&self, state: &Replicated) -> bool {
         let is_needed =
             |deadline| deadline <= self.urgent_until || state.uses_percent_of_limit(URGENT_PERCENT);
         state.store().first_deadline().is_some_and(is_needed)
     }
 
-    /// Handles a member's new claim, which may ask for urgent purging.
+    /// Handles a member's new watermarks, which may ask for urgent purging.
     pub(crate) fn on_watermarks(&mut self, state: &Replicated, content: &Content) {
         if let Some(watermarks) = content
             .value()
@@ -298,8 +299,8 @@ impl Expiry {
         state.store().first_deadline().is_some_and(|deadline| deadline <= self.grace_cutoff(state))
     }
 
-    /// Whether this node published its claim in an earlier incarnation. Other members ignore such a claim, so it must
-    /// be published again.
+    /// Whether this node published its watermarks in an earlier incarnation. Other members ignore such watermarks, so
+    /// they must be published again.
     fn published_under_old_origin(&self, state: &Replicated) -> bool {
         self.published_stamp.is_some_and(|stamp| stamp.origin != state.config().origin)
     }
@@ -337,15 +338,16 @@ impl Expiry {
             self.next_check_at.into_iter().chain(wait.map(|wait| now + wait)).min();
     }
 
-    /// Returns every member's latest claim whose cell is among the `stable` dots. Returns `None` unless each member has
-    /// such a claim from its current incarnation.
+    /// Returns every member's latest watermarks whose cell is among the `stable` dots. Returns `None` unless each
+    /// member has such watermarks from its current incarnation.
     ///
-    /// Advancing `purgeable` needs every write that a member had when it published its claim. A stable claim guarantees
-    /// that, because a dot counts as stable only once this node has all the dots that the members have reported.
+    /// Advancing `purgeable` needs every write that a member had when it published its watermarks. A stable cell
+    /// guarantees that, because a dot counts as stable only once this node has all the dots that the members have
+    /// reported.
     ///
-    /// A member's new claim overwrites its previous one in the store, and is not stable at first. `stable_watermarks` keeps
-    /// the previous one for that time. Otherwise each new claim would stop all progress until every member had received
-    /// it.
+    /// A member's new watermarks overwrite its previous ones in the store, and are not stable at first.
+    /// `stable_watermarks` keeps the previous ones meanwhile. Otherwise each publication would stop all progress until
+    /// every member had received it.
     pub(crate) fn stable_member_watermarks(
         &mut self,
         state: &Replicated,
@@ -360,7 +362,8 @@ impl Expiry {
                 .get(&node)
                 .is_some_and(|(_, before)| !watermarks.covers(before))
             {
-                // The new claim is lower than the previous one, which this node therefore must not rely on any more.
+                // The new watermarks are lower than the previous ones, which this node therefore must not rely on any
+                // more.
                 stable_watermarks.remove(&node);
             }
         }
@@ -397,7 +400,7 @@ impl Expiry {
         Some(agreed)
     }
 
-    /// Returns the keys that this node may declare purgeable, given the members' claims.
+    /// Returns the keys that this node may declare purgeable, given the members' watermarks.
     fn newly_purgeable(
         &self,
         state: &Replicated,
@@ -405,7 +408,8 @@ impl Expiry {
         log: &LogView,
     ) -> Option<Purgeable> {
         let all_watermarks = all_watermarks?;
-        // Declare nothing while the log's time is about to be set back, or a member's claim is from another epoch.
+        // Declare nothing while the log's time is about to be set back, or a member's watermarks are from another
+        // epoch.
         if log.will_rewind
             || all_watermarks.iter().any(|(_, stamp, _)| stamp.epoch != state.epoch())
         {
@@ -422,8 +426,8 @@ impl Expiry {
         Some(purgeable)
     }
 
-    /// Returns the claim to publish now, or `None`. A new claim is published only if it brings the earliest expired key
-    /// closer to being purged, if the clock was set back, or if the current claim is from an earlier incarnation.
+    /// Returns the watermarks to publish now, or `None`. New ones are published only if they bring the earliest expired
+    /// key closer to being purged, if the clock was set back, or if the current ones are from an earlier incarnation.
     fn next_watermarks(
         &mut self,
         state: &mut Replicated,
@@ -438,7 +442,7 @@ impl Expiry {
         let others = roster.active_members().filter(|(node, _)| *node != state.config().node);
         let are_all_linked =
             others.map(|(node, _)| node).all(|node| gossip.peers().live(node).is_some());
-        // A peer that is receiving this node's full copy will adopt its claim, so the claim must not change meanwhile.
+        // A peer that is receiving this node's full copy will adopt its watermarks, so they must not change meanwhile.
         if is_too_soon
             || !are_all_linked
             || roster.is_leaving()
@@ -448,12 +452,12 @@ impl Expiry {
             return None;
         }
         if self.watermarks_are_ahead(state) {
-            // The clocks were set back, so the claim must be lowered instead (`retraction`).
+            // The clocks were set back, so the watermarks must be lowered instead (`retraction`).
             let lowered = self.retract(state, gossip, all_watermarks, output);
             return (lowered != self.own_watermarks || self.published_under_old_origin(state))
                 .then_some(lowered);
         }
-        // Advance the claim's three parts in turn.
+        // Advance the three parts in turn.
         let mut advanced = self.own_watermarks.clone();
         advanced.clock_floor = advanced.clock_floor.max(bucket_floor(self.grace_cutoff(state)));
         advanced.is_short_of_memory = state.uses_percent_of_limit(URGENT_PERCENT);
@@ -470,8 +474,8 @@ impl Expiry {
         (is_useful || self.published_under_old_origin(state)).then_some(advanced)
     }
 
-    /// Whether `advanced` and the published claim differ in which of their three parts include the earliest expired key. A
-    /// published claim from an earlier incarnation or epoch counts as including nothing.
+    /// Whether `advanced` and the published watermarks differ in which of their three parts include the earliest
+    /// expired key. Published watermarks from an earlier incarnation or epoch count as including nothing.
     fn advances_purge(&self, state: &Replicated, advanced: &ExpiryWatermarks) -> bool {
         let is_current = self.published_stamp.is_some_and(|stamp| {
             (stamp.origin, stamp.epoch) == (state.config().origin, state.epoch())
@@ -490,8 +494,9 @@ impl Expiry {
         })
     }
 
-    /// Adopts the claim that the peer `source` had when it began the copy that this node has just joined. Returns the
-    /// claim to publish, if any. `is_relied_on` says whether other members may rely on this node's current claim.
+    /// Adopts the watermarks that the peer `source` had when it began the copy that this node has just joined. Returns
+    /// the watermarks to publish, if any. `is_relied_on` says whether other members may rely on this node's current
+    /// ones.
     pub(crate) fn adopt_watermarks(
         &mut self,
         state: &Replicated,
@@ -499,14 +504,14 @@ impl Expiry {
         is_relied_on: bool,
     ) -> Option<ExpiryWatermarks> {
         let all_watermarks = state.store().member_watermarks().into_iter();
-        // Skip a claim that lists dots which this node lacks. The source may have published it in an earlier
+        // Skip watermarks that list dots which this node lacks. The source may have published them in an earlier
         // incarnation, and lost those dots since.
         let mut source_watermarks = all_watermarks.filter(|(node, .., watermarks)| {
             Some(*node) == source && state.vector().covers_across_folds(&watermarks.stable_dots)
         });
         let adopted =
             source_watermarks.next().map(|(.., watermarks)| watermarks).unwrap_or_default();
-        // A claim that other members rely on must not go back.
+        // Watermarks that other members rely on must not go back.
         if is_relied_on && adopted.purgeable.until <= self.own_watermarks.purgeable.until {
             return None;
         }
@@ -635,14 +640,14 @@ impl Expiry {
     }
 
     /// Whether this node needs the members to report their version vectors, from which it computes the stable dots
-    /// (`stability`). It does while it has expired keys to purge, or a claim to republish or lower.
+    /// (`stability`). It does while it has expired keys to purge, or watermarks to republish or lower.
     pub(crate) fn awaits_reports(&self, state: &Replicated) -> bool {
         self.has_expired_keys(state)
             || self.published_under_old_origin(state)
             || self.watermarks_are_ahead(state)
     }
 
-    /// Starts purging the keys that all members have agreed on, and returns the next claim to publish, if any.
+    /// Starts purging the keys that all members have agreed on, and returns the next watermarks to publish, if any.
     pub(crate) fn advance(
         &mut self,
         state: &mut Replicated,
@@ -658,7 +663,7 @@ impl Expiry {
         self.next_watermarks(state, cluster, stable, all_watermarks.as_deref(), output)
     }
 
-    /// Records that this node's claim was written with `stamp`.
+    /// Records that this node's watermarks were written with `stamp`.
     pub(crate) fn record_published(
         &mut self,
         state: &mut Replicated,
@@ -672,7 +677,7 @@ impl Expiry {
     }
 }
 
-/// Each member's claim, with its stamp.
+/// Each member's watermarks, with the stamp of their cell.
 type MemberWatermarks = [(NodeId, Stamp, ExpiryWatermarks)];
 
 /// What expiry needs to know of the links, the members and the log.
@@ -697,8 +702,8 @@ pub(crate) struct LogView {
 }
 
 /// Returns a time that every future log entry treats as past. That is the log's time `wall`, rounded down to a bucket
-/// boundary of the TTL index. A node that does not follow the log does not know that time. It takes the latest
-/// `purgeable` time in the claims of the `voters`, which have applied this bound themselves.
+/// boundary of the TTL index. A node that does not follow the log does not know the log's time. It takes the latest
+/// `purgeable` time of the `voters`, which have applied this bound themselves.
 fn log_time_bound(
     all_watermarks: &MemberWatermarks,
     wall: Option<WallTime>,
@@ -716,14 +721,14 @@ fn log_time_bound(
     )
 }
 
-/// Prepares the publication of a claim, and raises the horizon to its `stable_dots` dots. Returns the claim as it will be
-/// written and its cell, or `None` if the claim is too large.
+/// Prepares the publication of `watermarks`, and raises the horizon to their `stable_dots`. Returns the watermarks as
+/// they will be written and their cell, or `None` if they are too large.
 pub(crate) fn watermarks_cell(
     state: &mut Replicated,
     watermarks: ExpiryWatermarks,
     output: &mut Output,
 ) -> Option<(ExpiryWatermarks, CellWrite)> {
-    // A claim from an earlier incarnation may list dots that were lost with that incarnation, so leave those out.
+    // Watermarks from an earlier incarnation may list dots that were lost with that incarnation, so leave those out.
     let watermarks = ExpiryWatermarks {
         stable_dots: watermarks.stable_dots.intersection(state.vector()),
         ..watermarks

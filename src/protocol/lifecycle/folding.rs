@@ -79,7 +79,7 @@ pub(crate) struct Folding {
     interval: Option<Duration>,
     next_check_at: Option<Time>,
     attempt: Option<Attempt>,
-    /// When the next batch of keys is pruned (see `prune`), and the store slot at which it begins.
+    /// When the next batch of keys is pruned (see `prune`), and the key id at which it begins.
     next_pruning: Option<(Time, usize)>,
 }
 
@@ -173,8 +173,8 @@ impl Folding {
                 (_, true) => ALONE_ORIGINS_MIN,
                 _ => 1,
             };
-            // The last fold must be repeated in two cases. Its record is long (see `RECORD_ORIGINS_MAX`). Or it was
-            // made in strong mode, where a fold merges no cells, and the cluster is now in eventual mode.
+            // The last fold must be repeated if its record is long (see `RECORD_ORIGINS_MAX`). It must also be repeated
+            // in eventual mode if it was made in strong mode, where a fold merges no cells.
             let must_repeat = state.fold().is_some_and(|last| {
                 last.parameters.dropped.len() > RECORD_ORIGINS_MAX
                     || !last.merges_cells() && !state.epoch().is_strong()
@@ -196,8 +196,8 @@ impl Folding {
         self.attempt.is_some()
     }
 
-    /// Returns the leader's next action. That is to wait until `stable`, the dots that all members have durably,
-    /// includes those of the previous step.
+    /// Returns the leader's next action. It is `Wait` until `stable`, the dots that all members have durably, includes
+    /// those of the previous step.
     pub(crate) fn advance(
         &mut self,
         state: &mut Replicated,
@@ -311,7 +311,7 @@ fn finished_origins(
     finished
 }
 
-/// Builds the content of a fold record. The members in `retained` keep their roster entries and their expiry claims
+/// Builds the content of a fold record. The members in `retained` keep their roster entries and their expiry watermarks
 /// (see `expiry`). The fold removes those of all other members.
 fn fold_parameters(
     state: &Replicated,

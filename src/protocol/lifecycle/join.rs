@@ -136,8 +136,8 @@ struct Join<'a> {
     has_no_peer: bool,
     /// Whether the peer has collected or folded deletes that this replica has not seen.
     has_unseen_deletes: bool,
-    /// The expired keys that the peer has declared purgeable (`store::claim`). The peer drops such a key's old cells as
-    /// soon as a new write to the key reaches it.
+    /// The expired keys that the peer has declared purgeable (`lifecycle::expiry`). The peer drops such a key's old
+    /// cells as soon as a new write to the key reaches it.
     purgeable: Purgeable,
 }
 
@@ -206,7 +206,7 @@ impl FullCopy {
         reserved.filter_map(|(.., cell)| declared_level(cell)).max().unwrap_or_default()
     }
 
-    /// Returns the expiry claim that `node` has published, in the version that the peer has.
+    /// Returns the expiry watermarks that `node` has published, in the version that the peer has.
     fn watermarks_of(&self, state: &Replicated, node: NodeId) -> Option<ExpiryWatermarks> {
         let own = state.store().cells_of(WATERMARKS_KEY);
         let shared = own.iter().filter(|(_, dot, _)| self.shared_dots.contains(*dot));
@@ -348,8 +348,8 @@ impl Join<'_> {
                 CellDisposition::Keep | CellDisposition::Remove | CellDisposition::NeedsTombstone
             )
         });
-        // The same holds for a reserved key if this replica has a fold that the peer lacks. A missing cell may then
-        // have been removed by that fold, and not by a delete.
+        // Nor do deletes apply to a reserved key if this replica has a fold that the peer lacks. A missing cell may
+        // then have been removed by that fold, and not by a delete.
         let applies_deletes = self.trusts_own_deletes()
             && !takes_peer_content
             && (self.unshared_fold.is_none() || !key.is_reserved());
@@ -407,8 +407,8 @@ impl Join<'_> {
                 || !self.state.causal_context().contains(*dot)
                 || sides.may_be_folded(cell)
             {
-                // This replica has not deleted the cell, or its deletes do not apply. It has not deleted a cell whose
-                // dot it still stores, one that it has never seen, or one that its own fold may have merged into
+                // This replica's deletes do not apply, or it has not deleted the cell. A cell is not deleted if this
+                // replica still stores its dot or has never seen it, or if its own fold may have merged it into
                 // another.
                 plan.to_merge.push((*stamp, *dot, cell.clone()));
             }
@@ -540,8 +540,8 @@ impl Join<'_> {
             self.copy.latest_by_origin.get(&owner).copied(),
             Some((dot.seq, stamp.lamport)),
         ];
-        // For a count, `superseding_threshold` is the stamp of its first increment. A count with `lacks_start_stamp` has no earlier
-        // version.
+        // `count_start` is the Lamport counter of the count's first increment. A count without a start stamp has no
+        // earlier version.
         let count_start =
             role::superseding_threshold(role::Role::Count, *stamp, &cell.content).lamport.0;
         role::lacks_start_stamp(&cell.content)

@@ -259,8 +259,8 @@ impl Resync {
     }
 
     /// Plans a join with the copy of `peer`. If the copy is unusable, returns `None`, and postpones the join or gives
-    /// up this source. Without a `peer`, plans to end the resync with the local data. The caller passes the ledger as
-    /// `left_out_ledger` if a switch to strong mode went ahead without this replica, and otherwise `None`.
+    /// up this source. Without a `peer`, plans to end the resync with the local data. The caller passes
+    /// `left_out_ledger` only if a switch to strong mode went ahead without this replica.
     pub(crate) fn plan(
         &mut self,
         state: &mut Replicated,

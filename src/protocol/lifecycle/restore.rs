@@ -20,7 +20,7 @@
 //! therefore wins against the backup's, and restoring the same backup twice changes nothing.
 //!
 //! The backup's version vector is not merged into this node's. It includes the dots of the skipped tombstones, so this
-//! node would claim to have deletes that it never applied. The price is that another cluster does not remember the
+//! node's vector would list deletes that it never applied. The price is that another cluster does not remember the
 //! backup's dots. Suppose key K is restored there, then deleted, and its tombstone is collected. Restoring the same
 //! backup once more then brings K back.
 
@@ -256,9 +256,9 @@ pub(crate) fn select_missing(
         _ => Vec::new(),
     };
     if has_whole_key_write || !reset.is_empty() {
-        // A write to the whole key supersedes every count whose *start stamp*, at which its origin began counting, is
-        // lower. That write now gets a new stamp, and would supersede the restored counts. So drop their start stamps,
-        // which makes them start at the write that restores them.
+        // A write to the whole key supersedes every count whose *start stamp*, the stamp of its first increment, is
+        // lower. The restore gives the whole-key write a new stamp, so it would supersede the restored counts. So drop
+        // their start stamps, which makes them start at the write that restores them.
         missing.iter_mut().for_each(|stored| role::restart_count(&mut stored.cell));
     }
     (reset, missing)

@@ -212,7 +212,7 @@ impl Roster {
             return None;
         }
         let is_new_origin = latest.origin != Some(origin);
-        // One incarnation number has only one origin, so ignore a handshake that claims another.
+        // One incarnation number has only one origin, so ignore a handshake that names another.
         if is_new_origin && latest.origin.is_some() && handshake.incarnation == latest.incarnation {
             return None;
         }
@@ -500,8 +500,8 @@ impl Roster {
     }
 
     /// Returns a message naming two active members that might get different results from a script at this wire level,
-    /// if there are any. A member's *dialect* describes how its build runs scripts: from level 22 by a fingerprint of
-    /// the results, and before that by the platform.
+    /// if there are any. A member's *dialect* describes how its build runs scripts: from level 22 by the hash of a Lua
+    /// self-test (`Dialect::fingerprint`), and before that by the platform.
     pub(crate) fn script_dialect_conflict(&self, level: u8) -> Option<String> {
         let dialect = |(node, _)| Some((node, self.declaration(node)?.dialect.as_ref()?));
         let mut dialects = self.active_members().filter_map(dialect);
@@ -555,7 +555,7 @@ impl Roster {
     }
 
     /// Returns the latest time T for which this node or an active member has declared that keys expiring by T may be
-    /// purged. Members publish such statements as *claims* (see `lifecycle::expiry`).
+    /// purged. Members publish such statements as *watermarks* (see `lifecycle::expiry`).
     pub(crate) fn purgeable_until(&self, state: &Replicated) -> WallTime {
         let is_active = |node| node == state.config().node || self.active_origin(node).is_some();
         let all_watermarks =

@@ -10,8 +10,6 @@
 //!
 //! A starting node may *replace* an earlier member, for example its own former identity after it has lost its data.
 //! Once it has caught up, it retires that member.
-//!
-//! "Joined" here means that the node has caught up with the cluster, whether or not that took a full copy.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -63,7 +63,7 @@ pub(crate) struct Side {
     pub(crate) content: Content,
     /// Why `content` is not the whole value that was written. `None` if it is.
     pub(crate) omitted: Option<Omitted>,
-    /// When the value expires.
+    /// When the recorded value must be erased, because of its TTL.
     pub(crate) expires: Option<WallTime>,
     /// The writer's name, once it has been looked up.
     pub(crate) writer: Option<String>,

@@ -131,7 +131,8 @@ pub(crate) struct Estimate {
     echoes_due: u8,
     /// Echoes that only a voter needs. They become due when a voter calls `schedule_voter_echoes`, and other nodes never send them.
     voter_echoes: u8,
-    /// Whether `schedule_voter_echoes` has scheduled echoes to make the estimate exact, since the link's start or its last fall.
+    /// Whether `schedule_voter_echoes` has already scheduled the echoes that check for too high an estimate. A fall
+    /// resets it.
     has_checked_too_high: bool,
     /// The estimate at the last call of `watch_for_fall`. Until the estimate changes, periodic echoes check whether the
     /// round trip has fallen.
@@ -390,7 +391,8 @@ impl Estimate {
         let surplus = (self.bounds.len() + 1).saturating_sub(SAMPLE_WINDOW);
         self.bounds.drain(..surplus);
         self.bounds.push_back(bounds);
-        // Queueing only makes samples longer, so the shortest recent ones are closest to the round trip itself.
+        // Queueing only makes samples longer, so the shortest recent ones are closest to the round trip itself. Both
+        // bounds therefore take the minimum.
         let lower = self.bounds.iter().map(|(low, _)| *low).fold(sample_lower, Duration::min);
         let upper = self.bounds.iter().map(|(_, high)| *high).fold(sample_upper, Duration::min);
         // Only an echo has two equal bounds. Once `ECHOES_TO_CONFIRM` of the recent samples are echoes, `upper` is taken as the
@@ -433,7 +435,7 @@ impl Estimate {
             self.voter_echoes = self.voter_echoes.max(1);
         }
         // Second, the echoes that every node sends. They confirm a rise beyond the link's usual jitter. After a clear
-        // rise or fall, the recent samples define what is usual.
+        // rise (first branch) or fall (second branch), the recent samples define what is usual.
         let highest = self.bounds.iter().map(|(_, high)| *high).fold(sample_upper, Duration::max);
         if is_clearly_longer(round_trip, self.usual_upper_bound) {
             (self.usual_upper_bound, self.echoes_due) = (highest, ECHOES_TO_CONFIRM);

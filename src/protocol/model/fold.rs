@@ -61,8 +61,8 @@ pub(crate) struct FoldParameters {
     pub(crate) cut: VersionVector,
     /// The dots that all members have of the origins that this fold drops.
     pub(crate) dropped: VersionVector,
-    /// The sorted dots of the roster entries and expiry claims (`lifecycle::expiry`) that survive the fold. They belong
-    /// to the members that stay in the roster.
+    /// The sorted dots of the roster entries and expiry watermarks (`lifecycle::expiry`) that survive the fold. They
+    /// belong to the members that stay in the roster.
     pub(crate) kept: Vec<Dot>,
     /// The cluster's wire level, or `None` below level 24. It matters for the sums into which the fold merges counts:
     /// only from level 24 does a sum record the stamp of its latest increment.

@@ -8,7 +8,7 @@
 //! | (empty) | bytes | the string |
 //! | `d` | milliseconds since 1970, 8 bytes | the key's deadline (expiry time) |
 //! | `e` milliseconds since 1970 | none | an *end marker*: the key expired at that deadline |
-//! | `c` origin | sum, 8 bytes; start stamp, 20 bytes or none | a *count*: one origin's increments to a counter |
+//! | `c` origin | total, 8 bytes; start stamp, 20 bytes or none | a *count*: one origin's increments to a counter |
 //! | `h` name | bytes | a field of a hash |
 //! | `s` length (2 bytes) member origin | empty | a member of a set, as added by an origin |
 //! | `l` number (8) origin (8) index (4) | bytes | an element of a list |
@@ -19,13 +19,13 @@
 //! bit flipped, so that a list is stored in order.
 //!
 //! # Merge rules
-//! Normally the version with the greater stamp wins, and a write to the whole-key cell supersedes (*covers*) the key's
-//! cells with lower stamps. Three roles have rules of their own.
+//! Normally the version with the greater stamp wins, and a write to the whole-key cell supersedes the key's cells with
+//! lower stamps. Three roles have rules of their own.
 //!
-//! **Counts.** A count stores the running sum of one origin's increments, and its *start stamp*: the stamp of the first
-//! increment in that sum. A sum cannot be split. So a string or deletion supersedes the whole count if its stamp is
-//! above the start stamp. For example, node A increments at stamps 5 and 9, and node B concurrently sets the key at
-//! stamp 7. B's `SET` supersedes both increments, although the cell of A's count has stamp 9.
+//! **Counts.** A count stores the running total of one origin's increments, and its *start stamp*: the stamp of the
+//! first increment in that total. A total cannot be split. So a string or deletion supersedes the whole count if its
+//! stamp is above the start stamp. For example, node A increments at stamps 5 and 9, and node B concurrently sets the
+//! key at stamp 7. B's `SET` supersedes both increments, although the cell of A's count has stamp 9.
 //!
 //! **Set members.** A member has one cell for each origin that added it, and a removal is a tombstone in that cell. The
 //! removal's [`crate::protocol::model::cell::Seen`] says which add its writer had seen. Of two versions, the one that
@@ -37,9 +37,8 @@
 //! key concurrently, both know of the expiry, so neither marker removes the other node's write (see `store::ends`).
 //!
 //! # Other cells
-//! When a fold drops origins in eventual mode, it replaces their counts by one *merged count* with their total. In
-//! strong mode it merges no cells (`Fold::merges_cells`). ARCHITECTURE.md calls a merged count a sum. In this file,
-//! "sum" means the number in any count.
+//! When a fold drops origins in eventual mode, it replaces their counts by one *merged count* with their total.
+//! ARCHITECTURE.md calls that a sum. In strong mode a fold merges no cells (`Fold::merges_cells`).
 //!
 //! Reserved keys, which belong to the store and not to clients, have their own field formats, and no roles.
 //!
@@ -76,13 +75,13 @@ const LIST_FIELD_BYTES: usize = 1 + 8 + ORIGIN_BYTES + 4;
 /// The bytes before the member in a set's field: the role and the member's length.
 const SET_HEADER_BYTES: usize = 1 + 2;
 
-/// The bytes of the sum with which a count's value begins.
+/// The bytes of the total with which a count's value begins.
 const TOTAL_BYTES: usize = 8;
 
 /// Flipping this bit makes signed numbers sort in numerical order as unsigned bytes.
 const SIGN_BIT: u64 = 1 << 63;
 
-/// The bytes that follow the sum in a merged count. An ordinary count has the epoch of its start stamp there.
+/// The bytes that follow the total in a merged count. An ordinary count has the epoch of its start stamp there.
 const MERGED_COUNT_TAG: [u8; 4] = [0xff; 4];
 
 /// The longest member or hash field name. It leaves room in the field for the role, length and origin.
@@ -168,7 +167,7 @@ impl Role {
     }
 }
 
-/// Names up to this length, which is nearly all of them, are built without an allocation.
+/// Fields up to this length, which is nearly all of them, are built without an allocation.
 const INLINE_BYTES_MAX: usize = 64;
 
 /// The bytes of a field, built for a lookup. Unlike a `Field`, it needs no allocation for up to `INLINE_BYTES_MAX`.
@@ -382,7 +381,7 @@ pub(crate) fn deadline(value: &[u8]) -> u64 {
 /// The size of a count's start stamp: its epoch (4 bytes), Lamport counter (8) and origin (8).
 const START_STAMP_BYTES: usize = 20;
 
-/// Encodes a count's sum and start stamp. Without a start stamp, the count starts at its cell's stamp.
+/// Encodes a count's total and start stamp. Without a start stamp, the count starts at its cell's stamp.
 pub(crate) fn count_value(total: i64, start: Option<Stamp>) -> Content {
     let mut bytes = [0; TOTAL_BYTES + START_STAMP_BYTES];
     let (total_bytes, stamp_bytes) = bytes.split_at_mut(TOTAL_BYTES);
@@ -394,7 +393,7 @@ pub(crate) fn count_value(total: i64, start: Option<Stamp>) -> Content {
     Content::from(&bytes[..])
 }
 
-/// The sum in the bytes of a count.
+/// The total in the bytes of a count.
 pub(crate) fn count_total(value: &[u8]) -> i64 {
     value.first_chunk::<TOTAL_BYTES>().map_or(0, |total| i64::from_be_bytes(*total))
 }
@@ -406,8 +405,7 @@ pub(crate) fn role_of(key: &Key, field: &[u8]) -> Role {
 }
 
 /// Returns the stamp that a whole-key write or an end marker must exceed to supersede a cell with this role, stamp and
-/// content. For a count that is its start stamp, and for any other cell its own stamp. Despite the name, this is
-/// unrelated to `VersionVector::floor`.
+/// content. For a count that is its start stamp, and for any other cell its own stamp.
 #[inline]
 pub(crate) fn superseding_threshold(role: Role, stamp: Stamp, content: &Content) -> Stamp {
     match (role, content) {
@@ -440,7 +438,7 @@ pub(crate) fn restart_count(cell: &mut CellWrite) {
 
 /// Whether a count has no start stamp. It then begins with its own write, and is treated as having no earlier version,
 /// which a join relies on. A count that a restore or an applied orphan has written anew may lack a start stamp too,
-/// although its sum includes earlier increments.
+/// although its total includes earlier increments.
 pub(crate) fn lacks_start_stamp(content: &Content) -> bool {
     content.value().is_some_and(|value| value.len() == TOTAL_BYTES)
 }
@@ -459,8 +457,8 @@ pub(crate) fn score(value: &[u8]) -> f64 {
 ///
 /// | | 8 bytes | 4 bytes | 16 bytes |
 /// |---|---|---|---|
-/// | ordinary | sum | start stamp's epoch | start stamp's Lamport counter and origin |
-/// | merged | sum | `MERGED_COUNT_TAG` | `latest` without the lower half of its origin, or zeros for `None` |
+/// | ordinary | total | start stamp's epoch | start stamp's Lamport counter and origin |
+/// | merged | total | `MERGED_COUNT_TAG` | `latest` without the lower half of its origin, or zeros for `None` |
 ///
 /// `count_start` needs no special case. It reads the tag as the highest possible epoch, finds that start stamp above
 /// the cell's stamp, and returns the cell's stamp.

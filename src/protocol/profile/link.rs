@@ -190,7 +190,8 @@ impl LinkState {
         rng: &mut fastrand::Rng,
     ) -> Fate {
         let mut wait = Duration::ZERO;
-        // A packet that crosses a limiter twice counts as twice its size.
+        // `limiter_now` is the present time on the limiter's own clock. A packet that crosses a limiter twice counts as
+        // twice its size.
         for (limiter, limiter_now, crossings) in bottlenecks {
             let Some(limiter) = limiter.filter(|_| crossings > 0) else { continue };
             let fate = limiter.fate(limiter_now, crossings * bytes, rng);

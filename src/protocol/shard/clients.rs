@@ -9,11 +9,11 @@
 //! The shard may delay pushes in order to batch them. So `write_locally`, `queue` and `evict` first call
 //! `restore_held_pushes`, which moves the delayed pushes back into the output, where a new write's push can join them.
 //!
-//! `write_locally` and `evict` also set `needs_follow_up`. `Shard::finish` then calls `settle`, which does the work that
-//! follows a write: for example, it schedules tombstone collection and expiry, and wakes blocked clients.
+//! `write_locally` and `evict` also set `needs_follow_up`. `Shard::finish` then calls `run_follow_ups`, which does the
+//! work that follows a write: for example, it schedules tombstone collection and expiry, and wakes blocked clients.
 //!
-//! `Shard::restore`, which writes the keys of a backup, neither moves the delayed pushes back nor sets `needs_follow_up`.
-//! It sets the output's next wake time itself.
+//! `Shard::restore`, which writes the keys of a backup, neither moves the delayed pushes back nor sets
+//! `needs_follow_up`. It sets the output's next wake time itself.
 
 use std::collections::VecDeque;
 
@@ -144,8 +144,8 @@ impl Shard {
         {
             // Two members' builds might compute different results for this script, so do not run it. A task with a
             // ticket may be a retry, whose first attempt another replica has run. Its client must then not be told that
-            // it was refused. So answer `TicketNotApplied`, which says only that this attempt did not run. The node that
-            // forwarded the task knows whether there was an earlier one.
+            // it was refused. So answer `TicketNotApplied`, which says only that this attempt did not run. The node
+            // that forwarded the task knows whether there was an earlier one.
             let failure =
                 ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketNotApplied);
             self.completed_outcomes().push((token, Outcome::failed(failure)));

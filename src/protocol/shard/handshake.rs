@@ -88,8 +88,8 @@ impl Shard {
             && self.gossip.peers().live(peer).is_some_and(|link| link.must_adopt_fold)
         {
             // The peer has missed a fold. When two nodes each need the other's copy, the one with the lower `Rank`
-            // joins first, and the rank normally depends on the number of members. Claim the highest number, so that
-            // the peer adopts this node's fold whatever its roster says.
+            // joins first, and the rank normally depends on the number of members. Report the highest possible number,
+            // so that the peer adopts this node's fold whatever its roster says.
             handshake.rank.members = Rank::SUCCESSOR;
         }
         self.state.sender().send(peer, Lane::Push, Message::Greet(Box::new(handshake)), output);
@@ -158,8 +158,9 @@ impl Shard {
         if is_new_incarnation {
             self.gossip.close(&mut self.state, peer, output);
         }
-        // This node has only ever run alone, and now meets a cluster. None of its members has the dots whose tombstones
-        // this node has collected, so all would have to join this node's copy. This node resyncs instead.
+        // Suppose that this node has only ever run alone, and now meets a cluster. No member has the dots whose
+        // tombstones this node has collected, so all of them would have to join this node's copy. This node resyncs
+        // instead.
         if self.has_unrelated_history(&handshake)
             && self.begin_resync(now, Distrust::Behind, Some(peer), output)
         {
@@ -234,6 +235,8 @@ impl Shard {
         // this check.
         let has_required_dots = self.gossip.awaits_full_copy(&self.state, peer)
             || self.collection.is_covered_by(&self.state, peer, origin, peer_vector);
+        // Merge the peer's own roster entry, unless the roster shows that this incarnation has ended. The peer must
+        // have passed the check above, or be waiting for a full copy.
         if !self.roster.has_ended(peer, handshake.incarnation)
             && (has_required_dots || handshake.filling)
             && let Some(entry) = handshake.entry.take()
@@ -265,7 +268,7 @@ impl Shard {
 
     /// Deletes the keys that consist of this node's late writes and have expired while it was offline. This must happen
     /// before any of the peer's data is merged, or the expired content and its TTL could mix with a newer key of the
-    /// same name. `peer_vector` and `peer_fold` are the peer's.
+    /// same name.
     fn expire_late_keys(
         &mut self,
         peer_vector: &VersionVector,
@@ -556,7 +559,7 @@ impl Shard {
         // The peer may have deleted a key, or let it expire, while this node wrote to it. If the key survives through
         // those writes, record a conflict.
         self.state.record_surviving_keys(removed_stamps, &unseen_by_peer, output);
-        // Replaying the old journal would bring back any dots that the join has dropped (`drops_dots`).
+        // Replaying the old journal would bring back any dots that the join has dropped.
         let rewrites_journal = drops_dots || running_resync.is_some_and(|resync| resync.is_resumed);
         self.state.end_join(vector, horizon, rewrites_journal, output);
         drop(multi_key_guard);
@@ -589,8 +592,8 @@ impl Shard {
     }
 
     /// Resets the state that a join makes obsolete. It forgets the vectors that members have reported. As needed, it
-    /// also renews this node's origin, its roster entry, and its statement of which expired keys may be purged (its
-    /// claim; see `lifecycle::expiry`).
+    /// also renews this node's origin, its roster entry, and its expiry watermark, which says which expired keys may be
+    /// purged (see `lifecycle::expiry`).
     fn reset_after_join(
         &mut self,
         now: Time,
@@ -606,8 +609,8 @@ impl Shard {
         self.folding.restart_pruning(now);
         // Take a new origin, for two reasons. Peers remember the vectors that the old origin has reported, and the join
         // may have dropped some of those dots. And an origin's count includes all its earlier increments, of which some
-        // may now be orphans. A resync took a new origin when it began, and needs another only if the fold drops that
-        // one.
+        // may now be orphans. A resync took a new origin when it began, and needs another only if the joined fold has
+        // dropped that origin.
         let origin = self.state.config().origin;
         if !was_resync || self.state.fold().is_some_and(|it| it.drops(origin)) {
             self.writer().begin_incarnation(0, output);

@@ -2,8 +2,6 @@
 //!
 //! Some names from other modules need a word:
 //!
-//! - `has_caught_up_since_start` means that start-up has linked this node with its cluster and caught up. It does not refer to the
-//!   join with a full copy.
 //! - `fills_itself` says whether a peer waits for a full copy, and `Handshake::filling` whether the handshake's sender
 //!   does.
 //! - `gossip.full_copy_source()` is the peer whose full copy this node is fetching, if any.
@@ -171,7 +169,7 @@ impl Shard {
 
     /// Whether a member that has sent a handshake since this node's start is still far ahead.
     fn is_far_behind_a_member(&self) -> bool {
-        // Before this node has joined, its roster may be incomplete, so every peer counts.
+        // Until this node has caught up with its cluster, its roster may be incomplete, so every peer counts.
         let is_awaited = |peer| {
             !self.view().has_caught_up_since_start()
                 || self.roster.active_members().any(|(node, _)| node == peer)
@@ -245,7 +243,7 @@ impl Shard {
     ///   writes with all of them.
     /// - Neither this node nor any peer is leaving, or is waiting for a full copy.
     /// - This node has the writes that the last strong epoch began with (its base). If that epoch has ended, it also
-    ///   has all of the log's writes (`ledger.is_ready`).
+    ///   has all of the log's writes.
     /// - No switch or recovery is running, and no recovery has superseded this node's generation.
     pub(crate) fn may_lead_fold(&self) -> bool {
         let (own, ledger) = (self.state.config().node, self.ledger());

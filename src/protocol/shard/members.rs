@@ -202,8 +202,8 @@ impl Shard {
 
     /// Adopts a wire level that another member has raised, or raises the level once all members support a higher one.
     pub(super) fn update_wire_level(&mut self, now: Time, output: &mut Output) {
-        // `is_data_shard` marks a data shard of a partitioned cluster. It may move to any node, even to one with an older
-        // release, so its present members must not raise the level by themselves.
+        // A data shard of a partitioned cluster may move to any node, even to one with an older release. So its present
+        // members must not raise the level by themselves.
         if self.launch_options().is_some_and(|launch| launch.is_data_shard) {
             return;
         }

@@ -8,9 +8,9 @@
 //! `compat` the public API's requests on keys. `replication` handles deltas and full copies, `handshake` new links, and
 //! `members` the roster. `upkeep` runs collection, expiry and folding, and `effects` serves strong mode.
 //!
-//! After an input the shard *settles*: each component reacts to what the input has changed, for example by scheduling a
-//! timer or waking a blocked client. After tasks and requests on keys, the shard settles only in `finish`, once for all
-//! of them.
+//! After an input the shard runs its *follow-ups*: each component reacts to what the input has changed, for example by
+//! scheduling a timer or waking a blocked client. After tasks and requests on keys, the follow-ups run only in
+//! `finish`, once for all of them.
 //!
 //! If `Config::roster` is off, a shard has no member list and no handshakes, and gossips with any peer.
 //!
@@ -97,7 +97,7 @@ pub struct Shard {
     startup: Option<Startup>,
     /// The public API's requests on keys whose replies come later.
     pending_requests: compat::PendingRequests,
-    /// Whether tasks have run since the last [`Shard::run_follow_ups`].
+    /// Whether tasks have run since the last call of `run_follow_ups`.
     needs_follow_up: bool,
 }
 
@@ -238,7 +238,7 @@ impl Shard {
                 let reply = self.handle_request(now, token, request, output);
                 output.reply.extend(reply.map(|reply| (token, reply)));
                 if request.is_about_keys() {
-                    // `finish` settles a whole batch of these at once.
+                    // `finish` runs the follow-ups once for a whole batch of these.
                     return;
                 }
             }
@@ -335,8 +335,8 @@ impl Shard {
         output.wake = self.next_wake();
     }
 
-    /// Completes an output: settles its tasks, proposes the queued strong writes and answers peers. Call it before you
-    /// process the output.
+    /// Completes an output: runs the follow-ups of its tasks, proposes the queued strong writes and answers peers. Call
+    /// it before you process the output.
     pub fn finish(&mut self, now: Time, output: &mut Output) {
         if self.needs_follow_up {
             self.run_follow_ups(now, output);
@@ -476,6 +476,7 @@ impl Shard {
             // A report of durable dots counts for tombstone collection only if the roster lists its sender as active
             // under this origin.
             Message::Report { .. } if self.roster.active_origin(peer) != Some(origin) => {}
+            // With `wants`, the sender also asks for this node's report.
             Message::Report { vector, wants } => {
                 let report = Report { origin, vector, wants };
                 self.collection.receive_report(
@@ -533,6 +534,7 @@ impl Shard {
             Message::Members { .. } | Message::Publish { .. } => {
                 self.state.counters_mut().messages_refused += 1;
             }
+            // The reply to an `Ask`. `covers` says whether the peer has the dot.
             Message::Answer { round, covers, hash, fingerprint } => {
                 if let Some(token) = self.gossip.dot_queries.take_requester(peer, round, covers) {
                     output.reply.push((token, Reply::Answer { peer, covers, hash, fingerprint }));

@@ -1,7 +1,7 @@
 //! Rebuilds a shard from its snapshot and journal, as a pure function of the durable records.
 //!
-//! Records arrive in *pieces*: lists of records, each of which became durable as a whole. They are unrelated to the
-//! pieces of a large value. A *unit* is a group of records that is applied atomically, and may span pieces.
+//! Records arrive in journal *pieces*: lists of records, each of which became durable as a whole. They are unrelated to
+//! the pieces of a large value. A *unit* is a group of records that is applied atomically, and may span pieces.
 //!
 //! Invariants:
 //! - Every acknowledged, durable write is restored. For every dot in its vector, the shard again holds that cell or a
@@ -266,7 +266,7 @@ impl Recovery {
             Record::Emptied => self.stash_state(),
             Record::Damaged => self.is_damaged = true,
             Record::Resynced => (self.stashed, self.is_damaged) = (None, false),
-            // A `Consensus` record has records of the consensus library, and the number of the last one. Skip it if it was
+            // This record has records of the consensus library, and the number of the last one. Skip it if it was
             // replayed already, because it is in both the snapshot and the journal after it.
             Record::Consensus(number, ..) if number <= self.last_log_record_number => {}
             Record::Consensus(number, replaces_earlier_records, records) => {
@@ -306,8 +306,8 @@ impl Recovery {
             *stamp,
             &cell.content,
         );
-        // `role::superseding_threshold` is the cell's own stamp, or for a count the stamp at which it started. Search only if some
-        // tombstone has a greater stamp.
+        // A count is beaten by any stamp above its start stamp, and another cell by any stamp above its own. Search
+        // only if some tombstone has such a stamp.
         if self.greatest_tombstone_stamp > Some(stamp_to_beat) {
             for dot in self.store.covering_tombstones(*stamp, *seq, cell) {
                 let is_folded =

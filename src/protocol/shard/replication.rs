@@ -70,15 +70,15 @@ impl Shard {
         if self.gossip.full_copy_source() == Some(peer) {
             return self.receive_full_copy_chunk(now, peer, round, chunk, writes, output);
         }
-        // Take out the writes that this replica accepts only from the log. `refused_dots` gets their dots.
+        // Take out the writes that this replica accepts only from the log.
         let mut refused_dots = Log::filter_gossiped_writes(self.strong.hard_state(), &mut writes);
         let chunk_size = load_of(&writes);
         // If this round is a repair, compare the writes with the local cells.
         self.gossip.compare_and_repair(&mut self.state, peer, round, &writes, output);
         let is_strong_mode = self.is_strong_mode();
         // The sender may have collected a tombstone that this replica still stores, and now send a cell that the
-        // tombstone would supersede. That cell has survived at the sender, so it must survive here too.
-        // `collect_tombstones_like_peer` collects such tombstones first, which can raise this replica's horizon.
+        // tombstone would supersede. That cell has survived at the sender, so it must survive here too. So collect such
+        // tombstones first, which can raise this replica's horizon.
         let has_horizon_risen =
             self.writer().collect_tombstones_like_peer(peer, round, &chunk, &writes, output);
         // In experiments with a gossip topology, a node passes new writes on to its neighbours. In eventual mode it may

@@ -1,7 +1,7 @@
 //! Background work: clocks, tombstone collection, expiry, folding and the backlog.
 //!
 //! Collection, expiry and folding must all know which writes every member has. For that the members exchange *reports*,
-//! which are their durable version vectors (`lifecycle::stability`). Expiry also needs each member's *claim*: a
+//! which are their durable version vectors (`lifecycle::stability`). Expiry also needs each member's *watermark*: a
 //! replicated cell that says up to which expiry time keys may be purged (`lifecycle::expiry`).
 
 use super::Shard;
@@ -50,6 +50,7 @@ impl Shard {
     /// - It is ahead of the shard's time, and this replica does not execute requests locally, as in strong mode.
     pub(crate) fn check_request_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let millis_behind = self.state.last_wall_reading().0.saturating_sub(wall.0);
+        // The range starts at 1, because a shard's time of zero means that there was no reading yet.
         let is_ahead = || !self.is_local() && (WallTime(1)..wall).contains(&self.state.wall());
         if wall > WallTime(0) && (millis_behind > GRACE.as_millis() as u64 || is_ahead()) {
             self.on_wall_time(now, wall, output);
@@ -174,12 +175,12 @@ impl Shard {
             }
         }
         // Give up the backlog of all retired members at once if memory is full, or if the clocks were set back. In the
-        // latter case this node must lower its expiry claim. That needs every member that has a backlog to take part,
-        // and a retired one is not there to do so.
+        // latter case this node must lower its expiry watermark. Every member with a backlog would have to take part in
+        // that, and a retired one is not there to do so.
         let must_drop_all = self.state.is_full() || self.expiry.watermarks_are_ahead(&self.state);
         for node in self.backlog.advance(&self.state, &self.roster, must_drop_all) {
             if let Some(member) = self.roster.member(node).filter(|_| has_majority).cloned() {
-                // Write the member's roster entry again (`write_roster_entry`), now without a backlog.
+                // Write the member's roster entry again, now without a backlog.
                 let has_backlog = false;
                 self.write_roster_entry(now, node, member, has_backlog, output);
                 self.state.notify(Notice::Warning(format!(
@@ -192,7 +193,7 @@ impl Shard {
     }
 
     /// If an expiry check is due, purges the expired keys that all members have agreed to purge, and advances this
-    /// node's expiry claim.
+    /// node's expiry watermark.
     pub(crate) fn expire(&mut self, now: Time, output: &mut Output) {
         let Some(has_expired_keys) =
             self.expiry.begin_check(&mut self.state, &self.gossip, now, output)
@@ -206,8 +207,8 @@ impl Shard {
         }
         // In strong mode a key can be purged only once the log's clock has passed its expiry time, and that clock
         // advances only with new entries. In an idle cluster it stands still, so a node that is out of memory would
-        // never purge a key. Therefore propose an empty entry (a `time_only`) while the log's clock is behind the earliest
-        // expiry time.
+        // never purge a key. Therefore propose an entry that carries only the time, while the log's clock is behind the
+        // earliest expiry time.
         let first_deadline = self.state.store().first_deadline();
         let log_time = self.strong.log().wall(self.strong.hard_state());
         if log_time
@@ -228,7 +229,6 @@ impl Shard {
         if let Some(watermark) =
             self.expiry.advance(&mut self.state, cluster, stable, has_expired_keys, output)
         {
-            // Publish the new claim. A claim is also called a watermark.
             self.writer().write_watermark(now, watermark, output);
         }
     }

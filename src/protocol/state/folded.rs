@@ -1,10 +1,10 @@
 //! Applies folds to the replicated state, and handles writes from the origins that they dropped.
 //!
 //! A fold *drops* finished origins from the version vector. In their place it adds one dot, the *marker*, which
-//! identifies the fold. The fold's record remembers which dots of the dropped origins all members had, and the fold is
-//! said to *hold* those dots. The record also has the *cut*: the dots that all members had of the origins that stay.
+//! identifies the fold. The fold's record lists the dots of the dropped origins that all members had. It also has the
+//! *cut*: the dots that all members had of the origins that stay.
 //!
-//! Suppose that origin A is dropped when all members have its dots 1 to 10. The fold then holds those ten, and a write
+//! Suppose that origin A is dropped when all members have its dots 1 to 10. The fold then lists those ten, and a write
 //! that arrives with one of them is known. But a returning member may bring dot 11. That *reopens* A: it is back in the
 //! vector, with dots 1 to 11, until the next fold.
 
@@ -35,12 +35,12 @@ impl Replicated {
         self.fold().is_some_and(|fold| self.vector.origin(origin).is_none() && fold.drops(origin))
     }
 
-    /// Returns all dots that this replica has seen: those in its vector, and those that its fold holds.
+    /// Returns all dots that this replica has seen: those in its vector, and those that its fold lists.
     pub(crate) fn causal_context(&self) -> CausalContext<'_> {
         CausalContext { vector: &self.vector, fold: self.fold() }
     }
 
-    /// Checks an incoming write against the fold. Returns true if its origin is dropped and the fold holds all its
+    /// Checks an incoming write against the fold. Returns true if its origin is dropped and the fold lists all its
     /// dots, so that the write is already known.
     ///
     /// If the origin is dropped but the write has a new dot, this reopens the origin and returns false. It puts the
@@ -57,7 +57,7 @@ impl Replicated {
         is_folded
     }
 
-    /// Whether the dot's origin is dropped and the fold holds the dot. This replica has then received the dot's cell.
+    /// Whether the dot's origin is dropped and the fold lists the dot. This replica has then received the dot's cell.
     /// It may still store it, or the cell was overwritten, or the fold merged it with others.
     pub(crate) fn is_folded(&self, dot: Dot) -> bool {
         self.has_dropped(dot.origin) && self.fold().is_some_and(|it| it.lists(dot))
@@ -74,7 +74,7 @@ impl Replicated {
             && self.store.has_merged_count(&cell.key)
     }
 
-    /// Whether every dot of `theirs` is in this replica's vector, or held by its fold.
+    /// Whether every dot of `theirs` is in this replica's vector, or listed by its fold.
     pub(crate) fn has_all(&self, theirs: &VersionVector) -> bool {
         self.causal_context().covers(theirs)
     }
@@ -115,7 +115,7 @@ impl Replicated {
     }
 
     /// Makes `fold` the current fold, and removes its dropped origins from all vectors. Also deletes the roster entries
-    /// and expiry claims of former members, and the records of earlier folds.
+    /// and expiry watermarks of former members, and the records of earlier folds.
     fn adopt_fold(&mut self, fold: Fold) {
         fold.remove_dropped_from(&mut self.vector);
         fold.remove_dropped_from(&mut self.horizon);

@@ -3,9 +3,8 @@
 //! [`Replicated`] is the state that the shard's components borrow and work on. It validates writes, and knows which of
 //! them are durable. It knows nothing of peers.
 //!
-//! A replica *holds* a dot if the dot is in its version vector, and the methods named `merge_peer_vector…` add dots to it. The dot's
-//! cell is then stored here, or has been superseded or removed for good, so the replica never asks for it again. The
-//! method `holds_up_to` is stricter: it also requires the earlier dots of that origin.
+//! A replica *holds* a dot if the dot is in its version vector. The dot's cell is then stored here, or has been
+//! superseded or removed for good, so the replica never asks for it again.
 //!
 //! More methods are in the child modules: `origin` has this node's counters and incarnations, `resync` the horizon and
 //! the steps of a resync, `folded` the latest fold, and `memory` the memory limit. The fields are private, but the

@@ -3,17 +3,18 @@
 //! A cell's *name* is its field, and a cell is *live* unless it is a tombstone. An unpacked key, one that is not
 //! encoded as a single byte string (`record`), stores its cells in one of two forms:
 //!
-//! - A *small* key (`Form::Small`) has one vector, sorted by name. Most unpacked keys are small.
-//! - A *large* key (`Form::Large`) gives each cell a *place*: an index that stays the same when other cells are inserted
-//!   or removed. A hash table maps names to places, and the store's dot index (`index`) maps dots to places. A write
-//!   therefore has no sort order to update, unless a read has built one (`orders`). List elements are the exception.
-//!   They are read in order and rarely overwritten, so a sorted list of names indexes them instead of the hash table.
+//! - A *small* key has one vector, sorted by name. Most unpacked keys are small.
+//! - A *large* key keeps its cells in an arena. Each has a *cell index* there, which stays the same when other cells
+//!   are inserted or removed. A hash table maps names to cell indexes, and the store's dot index (`index`) maps dots to
+//!   them. A write therefore has no sort order to update, unless a read has built one (`orders`). List elements are the
+//!   exception. They are read in order and rarely overwritten, so a sorted list of names finds them instead of the hash
+//!   table.
 //!
 //! A set member has one cell, an *add*, for each origin that added it. The names of one member's cells begin with the
 //! same *prefix*.
 //!
-//! Invariants: every cell can be found by its name, and in a large key also at the place that the dot index has for it.
-//! Nothing depends on the hash table's order, and no reply depends on the order of the places.
+//! Invariants: every cell can be found by its name, and in a large key also at the cell index that the dot index has
+//! for it. Nothing depends on the hash table's order, and no reply depends on the order of the cell indexes.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,12 +37,12 @@ use crate::protocol::model::stamp::Dot;
 /// property tests exercise both forms.
 const SMALL_CELLS_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
-/// A large key is compacted when it has more than this many places per cell, because removals have left most places
-/// vacant.
+/// A large key is compacted when its arena has more than this many entries per cell, because removals have left most of
+/// them vacant.
 const INDEXES_PER_CELL_MAX: usize = 4;
 
-/// The counter from which large keys take their layout IDs. A *layout* here is one assignment of a key's cells to
-/// places. A key gets a new ID whenever its cells move, so a `Bookmark` with another ID is no longer valid.
+/// The counter from which large keys take their layout IDs. A *layout* here is one assignment of a key's cells to cell
+/// indexes. A key gets a new ID whenever its cells move, so a `Bookmark` with another ID is no longer valid.
 static NEXT_LAYOUT_ID: AtomicU64 = AtomicU64::new(0);
 
 /// All cells of one key, except its whole-key cell.
@@ -63,24 +64,24 @@ struct LargeKey {
     arena: CellArena,
     /// The sum of the cells' `Cell::watch_hash` hashes, kept so that `WATCH` need not read all cells.
     watch_hash: u64,
-    /// The layout ID, which changes when cells move to other places.
+    /// Changes when cells move to other cell indexes.
     layout_id: u64,
-    /// The places of the list elements.
+    /// The cell indexes of the list elements.
     list_elements: SortedNames,
-    /// The places of all other cells. All adds of one set member have the same hash.
+    /// The cell indexes of all other cells. All adds of one set member have the same hash.
     by_name: NameIndex,
     /// The sort orders that reads have built.
     orders: Orders,
 }
 
-/// The position of a cell: its index in a small key's sorted vector, or its place in a large key. In a small key,
+/// The position of a cell: its index in a small key's sorted vector, or its cell index in a large key. In a small key,
 /// adding or removing a cell shifts the indexes, so rely on a position only until then.
 #[derive(Clone, Copy)]
 pub(super) struct CellPosition(usize);
 
 impl CellPosition {
-    /// Returns the place to record in the dot index. For a small key the number is meaningless there, and `find`
-    /// ignores it.
+    /// Returns the cell index to record in the dot index. For a small key the number is meaningless there, and
+    /// `find_by_dot` ignores it.
     #[inline]
     pub(super) fn cell_index(self) -> u32 {
         self.0 as u32
@@ -141,7 +142,7 @@ impl Cells {
         Some(large.by_name.hash(name))
     }
 
-    /// Returns the probable place of a name with this hash in a large key, without comparing names.
+    /// Returns the probable cell index of a name with this hash in a large key, without comparing names.
     #[inline]
     pub(super) fn guess_cell_index(&self, hash: u64) -> Option<u32> {
         let Form::Large(large) = &self.0 else { return None };
@@ -167,7 +168,8 @@ impl Cells {
         self.at_mut(position)
     }
 
-    /// Returns the name and cell with this dot. `cell_index` comes from the dot index, and matters only for a large key.
+    /// Returns the name and cell with this dot. `cell_index` comes from the dot index, and matters only for a large
+    /// key.
     pub(super) fn find_by_dot(&self, dot: Dot, cell_index: u32) -> Option<(&[u8], &Cell)> {
         let is_match = |(_, cell): &(&[u8], &Cell)| cell.dot() == dot;
         match &self.0 {
@@ -176,9 +178,9 @@ impl Cells {
         }
     }
 
-    /// Returns the place to record in the dot index for the next inserted cell. It is 0 in a small key, whose cells
-    /// have no stable places. If that insert makes the key large, the caller must write the new places of all cells to
-    /// the dot index.
+    /// Returns the cell index to record in the dot index for the next inserted cell. It is 0 in a small key, whose
+    /// cells have no stable indexes. If that insert makes the key large, the caller must write the new indexes of all
+    /// cells to the dot index.
     pub(super) fn next_cell_index(&self) -> u32 {
         match &self.0 {
             Form::Small(_) => 0,
@@ -186,14 +188,14 @@ impl Cells {
         }
     }
 
-    /// Iterates over the places and cells of a large key. It yields nothing for a small key.
+    /// Iterates over the cell indexes and cells of a large key. It yields nothing for a small key.
     pub(super) fn indexed_cells(&self) -> impl Iterator<Item = (u32, &Cell)> {
         self.iter_with_indexes()
             .take_while(|_| self.is_large())
             .map(|(cell_index, _, cell)| (cell_index, cell))
     }
 
-    /// Iterates over all cells, with their places and names.
+    /// Iterates over all cells, with their indexes and names.
     pub(super) fn iter_with_indexes(&self) -> impl Iterator<Item = (u32, &[u8], &Cell)> {
         let (small, large) = match &self.0 {
             Form::Small(small) => (&small[..], None),
@@ -226,7 +228,8 @@ impl Cells {
         &self,
         bookmark: Option<&Bookmark>,
     ) -> impl Iterator<Item = (Bookmark, &[u8], &Cell)> {
-        // Only one of the two is not empty: the rest of the sorted vector, or a large key with the place to start at.
+        // Only one of the two is not empty: the rest of the sorted vector, or a large key with the cell index to start
+        // at.
         let (small, large) = match (&self.0, bookmark) {
             (Form::Small(small), Some(Bookmark::AfterName(name))) => {
                 (&small[small.partition_point(|(field, _)| field <= name)..], None)
@@ -285,7 +288,7 @@ impl Cells {
             || large.arena.free_last_block()
     }
 
-    /// Returns the name and cell at `cell_index`. In a small key, `cell_index` is an index into the sorted vector.
+    /// Returns the name and cell at `cell_index`. In a small key, that is an index into the sorted vector.
     #[inline]
     pub(super) fn at_index(&self, cell_index: u32) -> Option<(&[u8], &Cell)> {
         match &self.0 {
@@ -302,7 +305,7 @@ impl Cells {
         }
     }
 
-    /// Whether a read can use this order without building it first. `live_element_count` is the number of live list elements.
+    /// Whether a read can use this order without building it first. `live_element_count` counts list elements.
     pub(super) fn has_order(&self, by: Order, live_element_count: usize) -> bool {
         let Form::Large(large) = &self.0 else { return true };
         // `Order::List` is the order of list elements. If none is a tombstone, `list_elements` already has that order.
@@ -329,7 +332,7 @@ impl Cells {
     }
 
     /// Inserts a cell under a new name. Returns true if that has made the key large, so that all its cells have new
-    /// places.
+    /// cell indexes.
     ///
     /// `hasher` protects large keys against hash flooding. `may_pack` says that the key still fits into a *packed
     /// record*, the compact encoding in `record`. Only the sorted vector can be packed, so the key then keeps that form
@@ -439,8 +442,8 @@ impl Cells {
     /// Frees memory after removals. A large key returns to the sorted-vector form if it has few cells left, or if
     /// `may_pack` says that it is small enough for a packed record.
     ///
-    /// Returns true if the key stays large and its cells have new places, which the caller must write to the dot index.
-    /// Returns false for a key that has become small, because a small key has no places.
+    /// Returns true if the key stays large and its cells have new cell indexes, which the caller must write to the dot
+    /// index. Returns false for a key that has become small, because a small key has no stable indexes.
     pub(super) fn compact(&mut self, may_pack: bool) -> bool {
         let cell_count = self.len();
         let Form::Large(large) = &mut self.0 else { return false };
@@ -519,7 +522,8 @@ impl LargeKey {
     /// Removes and returns all cells. List elements come in order, which makes them cheap to insert again.
     fn take_all(&mut self) -> Vec<FieldAndCell> {
         let (list, count) = (std::mem::take(&mut self.list_elements), self.arena.len() as u32);
-        // Visit the list's places first, and then all places. The list's are vacant by then, so no cell is taken twice.
+        // Visit the list elements' cell indexes first, and then all indexes. The former are vacant by then, so no cell
+        // is taken twice.
         let cell_indexes = list.range(Bound::Unbounded, Bound::Unbounded).chain(0..count);
         cell_indexes
             .filter_map(|cell_index| {
@@ -537,7 +541,7 @@ fn is_hashed(name: &[u8]) -> bool {
 /// An iterator over cells in the order of their names.
 pub(super) enum Range<'a> {
     Small(std::slice::Iter<'a, FieldAndCell>),
-    /// The places in the order of the names, and the cells that they refer to.
+    /// The cell indexes in the order of the names, and the cells that they refer to.
     Large(names::Range<'a>, &'a CellArena),
 }
 
@@ -705,7 +709,7 @@ mod tests {
         }
     }
 
-    /// A large key frees its places once most of its cells are removed.
+    /// A large key frees its arena's vacant entries once most of its cells are removed.
     #[test]
     fn removals_free_unused_places() {
         let mut indexed = IndexedCells::default();

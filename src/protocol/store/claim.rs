@@ -1,9 +1,9 @@
-//! Expiry claims and their encoding.
+//! The expiry watermarks that each member publishes, and their encoding.
 //!
 //! To *purge* an expired key is to drop its cells. That is safe only when no write can arrive any more from a node that
-//! still saw the key as live, such as a delayed `PERSIST`. To establish that, each member publishes a *claim* in a
-//! reserved key. A claim consists of watermarks: times and version vectors that only advance, unless clocks are set
-//! back. It has three parts, and a member advances each part only after it has the previous one from all members:
+//! still saw the key as live, such as a delayed `PERSIST`. To establish that, each member publishes *watermarks* in a
+//! reserved key: times and version vectors that only advance, unless clocks are set back. They have three parts, and a
+//! member advances each part only after it has the previous one from all members:
 //! 1. `clock_floor` and `stable_dots`: "my clock has reached this time, and all members have these dots."
 //! 2. `purgeable`: "every member knows that these keys have expired."
 //! 3. `agreed`: "every member has declared these keys purgeable." A key is purged once all members list it here.
@@ -40,18 +40,18 @@ pub(crate) struct ExpiryWatermarks {
     pub(crate) purgeable: Purgeable,
     /// The keys that all members have declared purgeable, as far as this member knows.
     pub(crate) agreed: Purgeable,
-    /// Whether the member is short of memory. The others then shorten their `GRACE` for the keys that expire by
-    /// `clock_floor`, so that those are purged sooner.
+    /// If set, the other members shorten their `GRACE` for the keys that expire by `clock_floor`, so that those keys
+    /// are purged sooner.
     pub(crate) is_short_of_memory: bool,
 }
 
-/// The variable-length part of an encoded claim: `stable_dots`, the dots of `purgeable`, the dots of `agreed`, and `is_short_of_memory`.
-/// Claims of release 0.1.0 lack `is_short_of_memory`.
+/// The variable-length part of the encoding: `stable_dots`, the dots of `purgeable`, the dots of `agreed`, and
+/// `is_short_of_memory`. Release 0.1.0 omits the last.
 #[derive(Serialize, Deserialize)]
 struct Tail(VersionVector, VersionVector, VersionVector, #[serde(default)] bool);
 
 impl ExpiryWatermarks {
-    /// Encodes the claim as three timestamps of 8 bytes each, followed by a [`Tail`] in MessagePack.
+    /// Encodes the watermarks as three timestamps of 8 bytes each, followed by a [`Tail`] in MessagePack.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let times = [self.clock_floor, self.purgeable.until, self.agreed.until];
         let mut bytes = times.map(|time| time.0.to_be_bytes()).concat();
@@ -65,7 +65,7 @@ impl ExpiryWatermarks {
         bytes
     }
 
-    /// Decodes a claim. Returns `None` if the bytes are malformed.
+    /// Returns `None` if the bytes are malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (clock_floor, rest) = bytes.split_first_chunk::<8>()?;
         let (purgeable, rest) = rest.split_first_chunk::<8>()?;
@@ -84,7 +84,7 @@ impl ExpiryWatermarks {
         })
     }
 
-    /// Whether every watermark of this claim has advanced at least as far as in `other`.
+    /// Whether every watermark has advanced at least as far as in `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.clock_floor >= other.clock_floor
             && self.stable_dots.covers_across_folds(&other.stable_dots)
@@ -92,7 +92,7 @@ impl ExpiryWatermarks {
             && self.agreed.covers(&other.agreed)
     }
 
-    /// Reads only `purgeable.until` from an encoded claim: the time up to which all members know that keys have
+    /// Reads only `purgeable.until` from encoded watermarks: the time up to which all members know that keys have
     /// expired. It is rounded down to a bucket boundary of the TTL index (`deadlines`).
     pub(crate) fn decode_purgeable_until(bytes: &[u8]) -> Option<WallTime> {
         // It is the second of the three timestamps.
@@ -129,14 +129,14 @@ impl Purgeable {
     }
 }
 
-/// The reserved key that stores the claims, one cell per member.
+/// The reserved key that stores the watermarks, one cell per member.
 pub(crate) const WATERMARKS_KEY: &[u8] = b"\0quorumor/passed";
 
 /// How long a key is kept after it expires, unless a member is short of memory. It exceeds both the clock skew within a
 /// cluster and the backward steps of clock synchronization.
 pub const GRACE: Duration = Duration::from_secs(60);
 
-/// Whether `key` is the key that stores the claims.
+/// Whether `key` is the key that stores the watermarks.
 pub(crate) fn is_watermarks_key(key: &[u8]) -> bool {
     key == WATERMARKS_KEY
 }

@@ -75,15 +75,15 @@ impl LocalCausality {
 }
 
 impl Indexes {
-    /// Returns the dots of this replica's late writes, which a write of a later epoch may not have seen. They are in
-    /// `withheld_late_dots` while the cluster still lacks them, and in `released_late_dots` once this replica lets gossip spread them.
+    /// Returns the dots of this replica's late writes, which a write of a later epoch may not have seen. They are
+    /// *withheld* while the cluster still lacks them, and *released* once this replica lets gossip spread them.
     pub(super) fn late_dots(&self) -> Option<&VersionVector> {
         self.withheld_late_dots.as_ref().or(self.released_late_dots.as_ref())
     }
 
     /// Whether it is worth searching for a conflict of a new cell with this stamp. Every rule needs either a stored
-    /// cell with a greater stamp, or late writes of this replica that the cluster still lacks. `greatest_stamp` is the greatest
-    /// stamp merged so far. A replica's own new write has a greater one, so it normally skips the search.
+    /// cell with a greater stamp, or late writes of this replica that the cluster still lacks. A replica's own new
+    /// write has a stamp above `greatest_stamp`, so it normally skips the search.
     #[inline]
     pub(super) fn may_conflict(&self, stamp: Stamp) -> bool {
         Some(stamp) < self.greatest_stamp || self.withheld_late_dots.is_some()
@@ -269,8 +269,7 @@ impl Store {
         let Some(local_dots) = local_dots else {
             return oldest_conflict(entry.cells(), new, &self.indexes);
         };
-        // Returns the cell with this dot if it belongs to `key`. The dot index gives the number of the cell's key
-        // (`key_id`), and the cell's position in that key (`cell_index`).
+        // Returns the cell with this dot if it belongs to `key`.
         let cell_in_key = |dot| {
             let location = self
                 .indexes

@@ -7,9 +7,6 @@
 //! bucket keeps the sum of the hashes of its keys' cells. The *watermark* is the time up to which keys have expired at
 //! all members, and the buckets up to it are excluded from the fingerprint.
 //!
-//! A key is identified by its `KeyId`, the number that the store has given it. That is neither a hash slot nor a log
-//! slot.
-//!
 //! Invariant: the index depends only on the stored cells. So does the excluded part of the fingerprint, because the
 //! members publish their expiry watermarks in cells too.
 
@@ -52,7 +49,7 @@ struct TtlBucket {
 /// The TTL index.
 #[derive(Default, Debug)]
 pub(super) struct Deadlines {
-    /// Maps each key's (deadline, slot) to its database, or to `None` if the key has no value.
+    /// Maps each key's (deadline, key ID) to its database, or to `None` if the key has no value.
     keys: BTreeMap<(u64, KeyId), Option<Database>>,
     buckets: BTreeMap<u64, TtlBucket>,
     /// The number of listed keys with a value, expired or not, by database.
@@ -74,7 +71,7 @@ fn bucket_of(deadline: u64) -> u64 {
 }
 
 impl Deadlines {
-    /// Updates the entry of the key in `key_id`. `None` means that the key has no deadline.
+    /// Updates a key's entry from `before` to `after`. `None` means that the key has no deadline.
     pub(super) fn update(
         &mut self,
         key_id: KeyId,
@@ -194,7 +191,7 @@ impl Deadlines {
         self.live_counts.iter().sum()
     }
 
-    /// Iterates in order over the (deadline, slot) pairs that start at `from` and expire by `until`.
+    /// Iterates in order over the (deadline, key ID) pairs that start at `from` and expire by `until`.
     pub(super) fn iter_from(
         &self,
         from: (u64, KeyId),
@@ -204,7 +201,7 @@ impl Deadlines {
         keys.take_while(move |(deadline, _)| *deadline <= until.0)
     }
 
-    /// Returns the earliest deadline and the slot of its key.
+    /// Returns the earliest deadline and the ID of its key.
     pub(super) fn first(&self) -> Option<(u64, KeyId)> {
         self.keys.first_key_value().map(|(key, _)| *key)
     }

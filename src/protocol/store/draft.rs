@@ -56,8 +56,7 @@ impl Draft {
                 let empty_context = &Seen::default();
                 return editor.put(search_result, &split_field, cell, [empty_context; 2]);
             }
-            // The write does not fit the packed form. `unpack` takes the key's number in the store, but this copy is in
-            // no store, so any number will do.
+            // The write does not fit the packed form. This copy is in no store, so any key ID will do.
             self.0 = Form::Unpacked(editor.record().unpack(KeyId(0)));
         }
         if let Form::Unpacked(entry) = &mut self.0 {

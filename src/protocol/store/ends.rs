@@ -65,7 +65,7 @@ impl Fields {
     pub(super) fn end_markers(&self) -> impl Iterator<Item = (WallTime, &[u8], &Cell)> {
         let (from, to) = Role::EndMarker.range();
         let range = || self.cells.range(Bound::Included(&from), Bound::Excluded(&to));
-        // `live_count` counts all end markers, although they have no value.
+        // `live_count` includes all end markers, although they have no value.
         let cells = (self.live_count(Role::EndMarker) > 0).then(range).unwrap_or_default();
         let markers = cells.filter(|(field, _)| Role::of(field) == Role::EndMarker);
         markers.map(|(field, cell)| (role::end_marker_deadline(field), field, cell))
@@ -83,7 +83,6 @@ impl Fields {
         let Some(mut cell) = self.cells.at_mut(position).map(|cell| cell.clone()) else { return };
         indexes.remove_cell(key, field, cell.as_cell_ref());
         cell.content = Content::Tombstone;
-        // The index maps each dot to the key's number (`key_id`) and the cell's number within the key (`cell_index`).
         indexes.add_cell(key, field, cell.as_cell_ref(), key_id.location(position.cell_index()));
         self.replace(field, position, cell);
     }
@@ -112,7 +111,8 @@ impl Entry {
         self.fields.iter().flat_map(|fields| fields.end_markers()).map(|(.., cell)| cell)
     }
 
-    /// Finds an end marker that covers a cell with this `start_stamp`, whose writer knew of expiries up to `last_known_expiry`.
+    /// Finds an end marker that covers a cell with this `start_stamp`, whose writer knew of expiries up to
+    /// `last_known_expiry`.
     pub(super) fn covering_end_marker_mut(
         &mut self,
         last_known_expiry: WallTime,

@@ -2,8 +2,7 @@
 //! *packed* into one byte string (`record`).
 //!
 //! A cell's *role* says what it is for, such as a hash field or the deadline. Its *name* is its field. A cell is *live*
-//! unless it is a tombstone. Its *place* is its position among the cells of a large key, which the store's dot index
-//! records.
+//! unless it is a tombstone.
 //!
 //! A new version of a cell can lose to three kinds of stored cells:
 //! - The stored version of the same field.
@@ -13,9 +12,9 @@
 //! - An *end marker*, which records that the key expired. It covers older cells in the same way, but only if their
 //!   writers did not know of that expiry (see `ends`).
 //!
-//! The winner *absorbs* the loser: it adds the loser's dot to its causal context. If the winner's writer had not seen
-//! the loser, the two are *concurrent*, which is a conflict. The merge then also *captures* both cells, from which
-//! `losses` may build a conflict record for the operator.
+//! The winner *absorbs* the loser: it adds the loser's dot to its `beaten_dots`, a part of its causal context. If the
+//! winner's writer had not seen the loser, the two are *concurrent*, which is a conflict. The merge then also
+//! *captures* both cells, from which `losses` may build a conflict record for the operator.
 //!
 //! Invariant: which of two competing cells survives depends only on those two cells. `model::role` lists the roles that
 //! have special rules.
@@ -38,9 +37,7 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 #[derive(Clone)]
 pub(super) struct Entry {
     pub(super) key: Key,
-    /// The number that the store has given the key.
     pub(super) key_id: KeyId,
-    /// The whole-key cell.
     pub(super) whole_key_cell: Option<Cell>,
     pub(super) fields: Option<Box<Fields>>,
 }
@@ -160,8 +157,8 @@ impl Fields {
         }
     }
 
-    /// Inserts a cell under a new name. Returns whether that has moved the other cells, in which case their places in
-    /// the dot index are out of date (see `update_dot_index`).
+    /// Inserts a cell under a new name. Returns whether that has moved the other cells, in which case the caller must
+    /// call `update_dot_index`.
     pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
         let was_counted = false;
         self.update_counts(&field, was_counted, Self::is_counted(&field, &cell));
@@ -171,7 +168,7 @@ impl Fields {
         self.cells.insert(field, cell, hasher, may_pack)
     }
 
-    /// Writes the current place of every cell to the dot index.
+    /// Writes each cell's current index within the key to the dot index.
     pub(super) fn update_dot_index(&self, dot_index: &mut DotIndex) {
         self.cells
             .indexed_cells()
@@ -302,7 +299,7 @@ impl Entry {
                 return Merged::Lost { concurrent_with };
             }
             // The marker covers the new version, but that version must still beat older versions of its field. So merge
-            // it as a tombstone. If that is stored, the result is `Ended` instead of `Won`.
+            // it as a tombstone. If the tombstone is stored, the result is `Merged::Ended` instead of `Won`.
             if new.is_live() {
                 incoming.new.content = Content::Tombstone;
                 return match self.merge_field(field, incoming) {
@@ -514,8 +511,8 @@ impl Entry {
     }
 }
 
-/// The state of one merge. `new` is the incoming version. `lost` lists the stored versions that it has replaced so far
-/// although its writer had not seen them.
+/// The state of one merge. `new` is the incoming version. `conflicts` lists the stored versions that it has replaced so
+/// far although its writer had not seen them.
 pub(super) struct IncomingCell<'a> {
     pub(super) key: &'a Key,
     field: &'a [u8],
@@ -536,7 +533,7 @@ impl IncomingCell<'_> {
     }
 
     /// Like `supersede` for all of `fields`, but faster: it hashes no names and values, and leaves a large key's cells
-    /// to be freed later. `whole_key_cell` is the key's whole-key cell, which this does not supersede.
+    /// to be freed later. It does not supersede `whole_key_cell`.
     fn supersede_all(&mut self, fields: Fields, whole_key_cell: Option<&Cell>) {
         let Self { key, field, new, indexes, conflicts, .. } = self;
         let late = indexes.late_dots().cloned();
@@ -549,8 +546,8 @@ impl IncomingCell<'_> {
         });
     }
 
-    /// Ends a merge in which the new version has not won, and returns `merged`. `winner` is the field and the stored cell
-    /// that stays. If the two versions were concurrent, it first captures them for a conflict record.
+    /// Ends a merge in which the new version has not won, and returns `merged`. If the new version and the stored
+    /// `winner` were concurrent, it first captures them for a conflict record.
     fn finish_as_loser(self, merged: Merged, winner: (&[u8], &Cell)) -> Merged {
         if matches!(merged, Merged::Lost { concurrent_with: Some(_) }) {
             self.indexes.losses.capture_replaced(self.key, winner, (self.field, &self.new));
@@ -560,8 +557,8 @@ impl IncomingCell<'_> {
 
     /// Reports a replaced version as the loser of a conflict, unless the new version's writer had seen it.
     pub(super) fn capture_if_concurrent(&mut self, field: &[u8], old: &Cell) {
-        // Sets have no conflicts here. A removal applies only to the adds that its writer had seen, so it loses nothing
-        // when a concurrent add replaces it.
+        // A set add or removal reports no conflict. A removal applies only to the adds that its writer had seen, so it
+        // loses nothing when a concurrent add replaces it.
         if self.role != Role::Set {
             // A writer counts as having seen all writes of earlier epochs, except the late ones (`late`). Lists need no
             // such exception: to overwrite an element, a writer needs its position, and so must have seen it.

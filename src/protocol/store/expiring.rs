@@ -8,11 +8,9 @@
 //! not, so the fingerprint that they compare leaves its hash sum out.
 //!
 //! To *purge* an expired key is to drop its cells without leaving tombstones. That is safe only when no member can
-//! still extend the key's TTL. So each member publishes a *claim* in a reserved key. It says which expired keys the
-//! member considers purgeable: those with a deadline up to some time, whose dots are all in some vector (`Purgeable`).
-//! That time is the member's expiry *watermark*. `lifecycle::expiry` has the protocol.
-//!
-//! A `KeyId` is the number that the store has given a key.
+//! still extend the key's TTL. So each member publishes `ExpiryWatermarks` in a reserved key. They say which expired
+//! keys the member considers purgeable: those with a deadline up to some time, whose dots are all in some vector
+//! (`Purgeable`). That time is the member's *expiry watermark*. `lifecycle::expiry` has the protocol.
 
 use super::claim::{ExpiryWatermarks, Purgeable, WATERMARKS_KEY, is_watermarks_key};
 use super::deadlines::TtlEntry;
@@ -171,7 +169,7 @@ impl Indexes {
         self.deadlines.update(entry.key_id, before.ttl_entry, entry.view().ttl_entry());
     }
 
-    /// Records the expiry watermark from a member's encoded claim. `None` removes the member's watermark.
+    /// Records a member's expiry watermark from its encoded `ExpiryWatermarks`. `None` removes the watermark.
     pub(super) fn set_member_watermark(&mut self, member: Field, encoded: Option<&[u8]>) {
         match encoded.and_then(ExpiryWatermarks::decode_purgeable_until) {
             Some(expiry_watermark) => drop(self.expiry_watermarks.insert(member, expiry_watermark)),
@@ -247,7 +245,7 @@ impl Store {
         Some((WallTime(deadline), self.key_by_id(key_id)?))
     }
 
-    /// Iterates over the TTL index in order of expiry, as (deadline, slot) pairs. It starts at the pair `from`, and
+    /// Iterates over the TTL index in order of expiry, as (deadline, key ID) pairs. It starts at the pair `from`, and
     /// ends with the keys that expire at `until`.
     pub(in crate::protocol) fn expiring_from(
         &self,
@@ -327,7 +325,7 @@ impl Store {
         }
         self.indexes.reindex_key(&mut entry, before);
         drop(entry);
-        // The store caches the contents of two reserved keys: the members' claims, and the marks of flushes in
+        // The store caches the contents of two reserved keys: the members' watermarks, and the marks of flushes in
         // progress. If this is one of them, rebuild its cache.
         if is_watermarks_key(key) {
             self.indexes.expiry_watermarks.clear();
@@ -339,7 +337,7 @@ impl Store {
         }
     }
 
-    /// How many cells the key in a slot has, and about how much memory they take.
+    /// How many cells a key has, and about how much memory they take.
     pub(in crate::protocol) fn key_size(&self, key_id: KeyId) -> (usize, usize) {
         let Some(entry) = self.entry_by_id(key_id.0 as usize) else { return (0, 0) };
         (entry.view().cells().count(), footprint::key_bytes(&entry.view()))
@@ -351,7 +349,7 @@ impl Store {
         footprint::EXPIRING_KEY_BYTES_MIN * self.indexes.deadlines.expired_count(now)
     }
 
-    /// Returns each member's expiry claim, with the stamp and dot of the cell that stores it, sorted by member.
+    /// Returns each member's watermarks, with the stamp and dot of the cell that stores them, sorted by member.
     pub(in crate::protocol) fn member_watermarks(
         &self,
     ) -> Vec<(NodeId, Stamp, Dot, ExpiryWatermarks)> {

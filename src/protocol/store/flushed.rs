@@ -6,8 +6,7 @@
 //! few at a time, and then the mark.
 //!
 //! The store's own key counts include hidden keys, so `DBSIZE` and the like cannot use them during a flush. Instead,
-//! this module counts the keys that were written after each mark. A *slot* here is the number that the store has given
-//! a key.
+//! this module counts the keys that were written after each mark.
 //!
 //! The first write to a hidden key replaces all its cells, so any one cell shows whether a key is older than the mark.
 //! Marks do not outlast strong mode: a switch or a recovery deletes the remaining keys at once.
@@ -161,8 +160,7 @@ impl Store {
             }
             self.indexes.flush_marks.set(database, stamp);
             // A mark that comes from the log is newer than every key, so its totals start at zero. One from a snapshot
-            // or a full copy may arrive after newer keys, which must then be counted. `greatest_stamp` is the greatest stamp
-            // that a client's cell has had.
+            // or a full copy may arrive after newer keys, which must then be counted.
             if stamp.is_some_and(|stamp| Some(stamp) <= self.indexes.greatest_stamp) {
                 let entries = (0..self.key_id_count())
                     .filter_map(|key_id| self.map.get_by_id(&self.key_ids, key_id));
@@ -200,7 +198,7 @@ impl Store {
         })
     }
 
-    /// Returns the key in a slot and about how many cells it has, if it awaits the sweep.
+    /// Returns the key with this ID and about how many cells it has, if it awaits the sweep.
     pub(in crate::protocol) fn key_awaiting_sweep(
         &self,
         key_id: usize,

@@ -14,7 +14,7 @@
 //!
 //! A `Fold` records which dots all members had when it was made: `Fold::lists` tests those of the dropped origins, and
 //! `parameters.cut` has those of the other origins. Its *marker* is the one dot that replaces the dropped origins in
-//! version vectors. A slot here is the number that the store has given a key.
+//! version vectors.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -83,8 +83,8 @@ impl Store {
     }
 
     /// Merges the dropped origins' cells into one count per counter and one add per set member. Each change is a new
-    /// version of a cell, and is passed to `journal` for the journal. As with any version, replaying it over an earlier
-    /// or later state is safe.
+    /// version of a cell, and is passed to `journal`. As with any version, replaying it over an earlier or later state
+    /// is safe.
     pub(in crate::protocol) fn merge_dropped_origins(
         &mut self,
         fold: &Fold,
@@ -153,9 +153,9 @@ impl Store {
         mergeable.map(|group| group.into_iter().map(to_stamped).collect()).collect()
     }
 
-    /// Removes the roster entries and expiry watermarks (`claim`) of former members, and the records of earlier folds.
-    /// They are stored under three reserved keys. A cell of those keys is obsolete if all members had it at the time of
-    /// the fold, unless the fold lists it as `kept`.
+    /// Removes the roster entries and expiry watermarks of former members, and the records of earlier folds. They are
+    /// stored under three reserved keys. A cell of those keys is obsolete if all members had it at the time of the
+    /// fold, unless the fold lists it as `kept`.
     pub(in crate::protocol) fn drop_obsolete_metadata(&mut self, fold: &Fold) {
         let is_obsolete = |dot: &Dot| {
             (fold.parameters.cut.contains(*dot) || fold.lists(*dot))
@@ -179,9 +179,9 @@ impl Store {
         self.provenances = Provenances::default();
     }
 
-    /// Removes the dropped origins' dots from the causal contexts of the live cells in `key_ids`. A context has two
-    /// parts: `seen`, the versions that the cell's writer had seen, and `beaten_dots`, further versions that the cell
-    /// has beaten at this replica.
+    /// Removes the dropped origins' dots from the causal contexts of the live cells of these keys. A causal context has
+    /// two parts: `seen`, the versions that the cell's writer had seen, and `beaten_dots`, further versions that the
+    /// cell has beaten at this replica.
     ///
     /// A cell that is newer than the fold keeps those dots until the next fold. Some member may not have received that
     /// cell yet, and still store the version that it replaced. If the context no longer listed that version, the member
@@ -243,7 +243,7 @@ impl Store {
         self.map.get(key).is_some_and(|it| it.view().elements(Role::Count).any(is_merged))
     }
 
-    /// Finds the next key at or after the slot `from` whose cells a fold could merge. Returns its slot, and about how
+    /// Finds the next key with an ID of at least `from` whose cells a fold could merge. Returns its ID, and about how
     /// much memory a fold would free in it if `origin_count` origins remain.
     pub(in crate::protocol) fn next_foldable(
         &self,

@@ -4,7 +4,7 @@
 //! stored. A small key is *packed* into one byte string, a `Record`. Any other key is *unpacked*, and an unpacked key
 //! with many fields is *large*.
 //!
-//! A key's memory has two parts. Its `content` is the field names and values of its live cells. Its `structure_bytes` is the
+//! A key's memory has two parts. Its *content* is the field names and values of its live cells. Its *structure* is the
 //! rest: the key's name and the store's overhead. Tombstones are counted separately.
 
 use super::record::Record;
@@ -60,13 +60,13 @@ pub(super) fn content_bytes(field: &[u8], cell: CellRef<'_>) -> usize {
     cell.value.map_or(0, |value| field.len() + value.len())
 }
 
-/// Returns the `structure_bytes` of a packed key that holds only a string.
+/// Like `structure_bytes`, for a packed key that holds only a string.
 #[inline]
 pub(super) fn string_structure_bytes(key: &[u8]) -> usize {
     PACKED_KEY_BYTES + key.len()
 }
 
-/// Returns the memory that a key's live cells take beyond their [`content`]. It runs in constant time.
+/// Returns the memory that a key's live cells take beyond their content. It runs in constant time.
 #[inline]
 pub(super) fn structure_bytes(view: &View<'_>) -> usize {
     if let View::Packed(record) = view {

@@ -11,8 +11,8 @@
 //! - A cell of a packed key with fields, such as a small hash. An `Editor` changes the record in place.
 //! - A plain value for an existing field of a large key.
 //!
-//! Each case also updates the store's indexes and totals. The index of dots stores a cell's `location`: the number of
-//! its key (`key_id`) and, in a large key, the cell's number within the key (`cell_index`). For a packed key that is 0.
+//! Each case also updates the store's indexes and totals. In the dot index, a cell of a packed key has the `cell_index`
+//! 0.
 
 use super::entry::Entry;
 use super::expiring::KeyStateBefore;
@@ -32,8 +32,8 @@ impl Indexes {
     /// a string.
     ///
     /// `beaten_dots` are added to the cell's causal context. They are empty unless the cell comes from a snapshot,
-    /// which records the versions that the cell had beaten. `is_last_of_key` is false if another cell of the same key follows
-    /// at once.
+    /// which records the versions that the cell had beaten. `is_last_of_key` is false if another cell of the same key
+    /// follows at once.
     #[inline]
     pub(super) fn merge_in_place(
         &mut self,
@@ -181,7 +181,7 @@ impl Indexes {
         // For these cells, `stem` is the whole field name.
         let is_older = |control: PackedCell<'_>| match Role::of(control.stem) {
             Role::Deadline => control.as_cell_ref().stamp <= new.stamp,
-            // For a count, `superseding_threshold` is the stamp of its first increment. For other cells it is their own stamp.
+            // The threshold of a count is the stamp of its first increment. For other cells it is their own stamp.
             _ => {
                 control.as_cell_ref().stamp
                     <= role::superseding_threshold(role, new.stamp, &new.content)

@@ -1,6 +1,6 @@
-//! The dot index: an ordered map from each stored cell's dot to its *location*. A location has two numbers. The *slot*
-//! identifies the cell's key: the store gives each key such a number. The *place* is the cell's position within a key
-//! that has many cells (a *large* key). In a small key the place is ignored, and is usually 0.
+//! The dot index: an ordered map from each stored cell's dot to its *location*. A location has two numbers. The *key
+//! ID* identifies the cell's key. The *cell index* is the cell's position within a key that has many cells (a *large*
+//! key). In a small key the cell index is ignored, and is usually 0.
 //!
 //! A merge removes one dot and inserts another, usually at the end, and a delta iterates over a range of dots. To make
 //! both cheap, each origin's sequence numbers are divided into blocks of [`BLOCK_LEN`]. A block has two bits per number,
@@ -9,11 +9,11 @@
 //! the time.
 //!
 //! A block has its locations in one of two forms:
-//! - As a formula, a `Progression`. New keys get consecutive slots, and new cells of a large key get consecutive
-//!   places. If numbers 3, 4 and 5 are in slots 70, 71 and 72, the block only stores that number 3 is in slot 70.
+//! - As a formula, a `Progression`. New keys get consecutive IDs, and new cells of a large key get consecutive cell
+//!   indexes. If numbers 3, 4 and 5 are in keys 70, 71 and 72, the block only stores that number 3 is in key 70.
 //! - As a list, from the first location that does not fit the formula. Consecutive numbers with the same location, such
-//!   as the cells of one small key, use one entry of the list. If numbers 3 and 4 are in slot 70 and number 5 is in
-//!   slot 9, the list is `[70, 9]`, and a bitmap says that its entries start at numbers 3 and 5.
+//!   as the cells of one small key, use one entry of the list. If numbers 3 and 4 are in key 70 and number 5 is in key
+//!   9, the list is `[70, 9]`, and a bitmap says that its entries start at numbers 3 and 5.
 //!
 //! Removing a dot only clears its bit. Unused entries stay in the list until they make up half of it. The dots of
 //! overwritten keys are scattered over the index, and shifting a list on each removal took a tenth of a merge's time.
@@ -37,7 +37,7 @@ const WORD_BITS: u64 = 64;
 /// Blocks with fewer locations are not compacted, because the next writes to a hot key would grow them again.
 const COMPACT_MIN: usize = if cfg!(test) { 2 } else { 8 };
 
-/// The number that the store gives a key when it first appears. It is unrelated to hash slots and log slots.
+/// The number that the store gives a key when it first appears.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(crate) struct KeyId(pub(crate) u32);
 
@@ -50,7 +50,6 @@ impl KeyId {
 /// The location of a stored cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct CellLocation {
-    /// The slot of its key.
     pub(crate) key_id: KeyId,
     /// The cell's position within its key, if the key is large; see `store::cells`.
     pub(crate) cell_index: u32,
@@ -65,13 +64,13 @@ pub(crate) struct DotIndex {
     blocks: HashTable<(BlockId, Block)>,
 }
 
-/// The origin of a block, and its `seq / BLOCK`.
+/// The origin of a block, and its `seq / BLOCK_LEN`.
 type BlockId = (Origin, u64);
 
 /// [`BLOCK_LEN`] consecutive sequence numbers, with the locations of those whose cells are stored.
 #[derive(Debug, Default)]
 struct Block {
-    /// Bit `n % WORD_BITS` of word `n / WORD` is set if the cell with number `n` of the block is stored.
+    /// Bit `n % WORD_BITS` of word `n / WORD_BITS` is set if the cell with number `n` of the block is stored.
     occupied: Bits,
     /// A bitmap of the numbers at which an entry of `locations` starts. That entry gives the location of all stored
     /// numbers from there to just before the next set bit.
@@ -85,12 +84,12 @@ struct Block {
     len: usize,
 }
 
-/// A sequence of locations in which the slot or the place increases by one with each number.
+/// A sequence of locations in which the key ID or the cell index increases by one with each number.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progression {
     /// One number within the block and its location, from which the others are computed.
     anchor: (u32, CellLocation),
-    /// Whether the locations are the cells of one key, so that the place increases. Otherwise the slot does.
+    /// Whether the locations are the cells of one key, so that the cell index increases. Otherwise the key ID does.
     is_one_key: bool,
 }
 
@@ -211,7 +210,8 @@ impl Block {
     /// locations, without `seq`.
     fn continues_progression(&mut self, seq: u64, location: CellLocation) -> bool {
         let (number, first) = self.progression.anchor;
-        // The first number anchors the progression, and the second decides whether the slot or the place increases.
+        // The first number anchors the progression, and the second decides whether the key ID or the cell index
+        // increases.
         match self.len {
             0 => self.progression.anchor = ((seq % BLOCK_LEN) as u32, location),
             1 if self.contains(number.into()) => {
@@ -328,7 +328,7 @@ impl DotIndex {
         black_box(self.block(block_id(dot)).map(|block| (block.occupied, block.locations.len())));
     }
 
-    /// Updates the place of a dot's cell within its key, if the dot is in the index.
+    /// Updates the index of a dot's cell within its key, if the cell is stored.
     pub(crate) fn set_cell_index(&mut self, dot: Dot, cell_index: u32) {
         let block = self.blocks.find_mut(hash(block_id(dot)), |(id, _)| *id == block_id(dot));
         if let Some((_, block)) = block

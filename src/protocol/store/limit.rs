@@ -26,8 +26,8 @@ pub(crate) struct Limit {
 /// How much of a key a read touches at most.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::protocol) enum Extent {
-    /// This many bytes of a string. `StringBytes(0)` stands for what is cheap to read in any key: its type, size or TTL, or
-    /// one field or member by name.
+    /// This many bytes of a string. With 0 bytes (`HEADER`), the read touches only what is cheap in any key: its type,
+    /// size or TTL, or one field or member by name.
     StringBytes(usize),
     /// This many cells, found by the names of their fields or members.
     ByName(usize),

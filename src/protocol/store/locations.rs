@@ -1,14 +1,14 @@
 //! A compact list of the cell locations in one block of the dot index.
 //!
-//! A location is a key's number (its *slot*) and the cell's position within that key (its *place*). Only large keys
-//! need places, and cells of other keys usually have the place 0, so most blocks store just slots.
+//! A location is a key's ID and the cell's index within that key. Only large keys need cell indexes, and cells of other
+//! keys usually have the cell index 0, so most blocks store just key IDs.
 
 use super::index::{CellLocation, KeyId};
 
-/// A list of locations, at 4 bytes each, or 8 once any of them has a place.
+/// A list of locations, at 4 bytes each, or 8 once any of them has a cell index above 0.
 #[derive(Debug, Default)]
 pub(super) struct CellLocations {
-    /// The slot of each location, followed by its place if `has_cell_indexes` is set.
+    /// The key ID of each location, followed by its cell index if `has_cell_indexes` is set.
     encoded: Vec<u32>,
     has_cell_indexes: bool,
 }
@@ -53,7 +53,7 @@ impl CellLocations {
     /// Copies the location at index `from` over the one at `to`.
     #[inline]
     pub(super) fn copy(&mut self, from: usize, to: usize) {
-        // Without places, this copies the slot twice, which avoids a branch.
+        // Without cell indexes, this copies the key ID twice, which avoids a branch.
         let (from, to, cell_index_offset) =
             (self.offset_of(from), self.offset_of(to), usize::from(self.has_cell_indexes));
         (self.encoded[to], self.encoded[to + cell_index_offset]) =

@@ -7,12 +7,12 @@
 //! - A long record has its own allocation.
 //! - Any other key is *unpacked*, as an `Entry`.
 //!
-//! `LockedKey` edits a record in place, and `UnpackedGuard` unpacks it for the general case. After a change, both move the
-//! key to the form that fits its new size.
+//! `LockedKey` edits a record in place, and `UnpackedGuard` unpacks it for the general case. After a change, both move
+//! the key to the form that fits its new size.
 //!
-//! A key has two identifiers. Its `KeyId` is a number that stays the same as long as the key exists. Its `Handle` is its
-//! address in the partition, and changes when the key moves. `KeyIds` maps the first to the second, and this module
-//! keeps it up to date.
+//! A key has two identifiers. Its `KeyId` stays the same as long as the key exists. Its `Handle` is its address in the
+//! partition, and changes when the key moves. `KeyIds` maps the first to the second, and this module keeps it up to
+//! date.
 
 use std::ops::{Deref, DerefMut};
 
@@ -32,11 +32,10 @@ use super::version::CellRef;
 use crate::protocol::model::cell::{Key, Seen};
 use crate::protocol::model::packed::Packer;
 
-/// Maps each slot, which is a key's number, to where the key is stored. Only the store's writer uses it, so it also
-/// holds the writer's buffers.
+/// Maps each key ID to where the key is stored. Only the store's writer uses it, so it also holds the writer's buffers.
 #[derive(Default)]
 pub(super) struct KeyIds {
-    /// An arena that is indexed by slot. It allocates the slots, and reuses the one that was freed last.
+    /// Indexed by key ID. The arena allocates the IDs, and reuses the one that was freed last.
     locations: Arena<KeyLocation>,
     /// Reusable buffers: `record` for a record that is being built, and `scratch` for one of its cells.
     record: Packer,
@@ -88,12 +87,12 @@ impl KeyIds {
         self.structure_bytes
     }
 
-    /// How many slots there are, free ones too.
+    /// How many key IDs there are, free ones too.
     pub(super) fn len(&self) -> usize {
         self.locations.len()
     }
 
-    /// The partition of a slot's entry, and its handle there.
+    /// The partition of the key with this ID, and its handle there.
     #[inline]
     pub(super) fn locate(&self, key_id: usize) -> Option<(u8, Handle)> {
         let KeyLocation { partition, handle } = *self.locations.get(key_id.try_into().ok()?)?;
@@ -125,7 +124,7 @@ impl<'a> LockedKey<'a> {
         }
     }
 
-    /// The key's slot, or the one that it will get.
+    /// The key's ID, or the one that it will get.
     #[inline]
     pub(super) fn key_id(&self) -> KeyId {
         self.storage.key_id
@@ -285,7 +284,7 @@ impl KeyStorage<'_> {
             {
                 location.handle = handle;
             }
-            // Free the key's slot. It is the next to be reused, so `put` below gives the key the same slot again.
+            // Free the key's ID. It is the next to be reused, so `put` below gives the key the same ID again.
             locations.take(self.key_id.0);
         }
         if let Some(form) = form {
@@ -331,7 +330,6 @@ impl Drop for UnpackedGuard<'_> {
             ..
         } = &mut self.locked;
         let Some(entry) = self.unpacked.as_mut().or_else(|| storage.unpacked_mut()) else { return };
-        // `whole_key_cell` is the whole-key cell. Without it and without fields, the key has no cell left.
         if entry.whole_key_cell.is_none() && entry.fields.is_none() {
             storage.replace_form(locations, None);
         } else if !self.stays_unpacked && record::pack(entry, record, scratch) {

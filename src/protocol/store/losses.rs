@@ -33,9 +33,8 @@ type FieldWithCell<'a> = (&'a [u8], &'a Cell);
 /// The possible losses that merges have found since the last `Store::take_losses`.
 #[derive(Default)]
 pub(super) struct Losses {
-    /// Whether conflicts are captured.
     pub(super) is_recording: bool,
-    /// The captured pairs, which are not yet checked against a read.
+    /// The pairs that are not yet checked against a read.
     pub(super) captured_pairs: Vec<Record>,
     /// How many pairs were left out because of `PAIRS_PER_WRITE_MAX`.
     skipped_count: u64,
@@ -88,8 +87,8 @@ impl Losses {
         if !self.is_recording || may_be_seen || key.is_internal() {
             return;
         }
-        // The pairs of one winner are adjacent in `captured_pairs`. So if the pair that is `PAIRS_PER_WRITE_MAX` from the end
-        // has this winner, so have all later ones, and the limit is reached.
+        // The pairs of one winner are adjacent in `captured_pairs`. So if the pair that is `PAIRS_PER_WRITE_MAX` from
+        // the end has this winner, so have all later ones, and the limit is reached.
         let pair_at_limit = self.captured_pairs.iter().nth_back(PAIRS_PER_WRITE_MAX - 1);
         if pair_at_limit.is_some_and(|pair| pair.winner.dot() == winning_cell.dot()) {
             self.skipped_count += 1;

@@ -1,5 +1,5 @@
 //! The concurrent map of a store's entries. Any thread can look up an entry by key. The writer can also do so by
-//! *slot*, the number that the store has given the key.
+//! `KeyId`.
 //!
 //! Keys are spread by hash over 256 *partitions*, each with its own hash table, so a table that grows rehashes only
 //! 1/256 of the keys. These have nothing to do with the shards of a partitioned cluster. A `DashMap` stores the
@@ -113,7 +113,7 @@ impl Map {
         Some((self.partitions.try_get(&number).try_unwrap()?, hash))
     }
 
-    /// The entry in a slot, if the slot has one.
+    /// The entry with this key ID, unless the ID is free.
     pub(super) fn get_by_id(&self, key_ids: &KeyIds, key_id: usize) -> Option<ReadGuard<'_>> {
         let (partition, handle) = key_ids.locate(key_id)?;
         Some(ReadGuard { partition: self.partitions.get(&partition)?, handle })

@@ -4,17 +4,17 @@
 //! the shard's lock. The map's order is random, so code that needs an order sorts (`scan`) or uses an index.
 //!
 //! Terms used throughout the store:
-//! - A *slot* is the number that a key gets when it first appears; it is unrelated to hash slots and log slots. An
-//!   iteration over all keys uses it as its cursor, and the dot index (`index`) stores it instead of the longer name.
-//! - A *place* is a cell's position within its key (`cells`).
+//! - A *key ID* is the number that a key gets when it first appears. An iteration over all keys uses it as its cursor,
+//!   and the dot index (`index`) stores it instead of the longer name.
+//! - A *cell index* is a cell's position within its key (`cells`).
 //! - A cell is *live* if it has a value, that is, if it is not a tombstone.
 //! - The *whole-key cell* has the empty field, and stores a string or the deletion of the key. It *covers*, that is,
 //!   supersedes, the key's older cells. So does an *end marker*, which records that the key expired (`ends`).
 //! - A *reserved* key (`Key::is_reserved`) stores the shard's own metadata. Its cells are like any others, but clients
 //!   never see it: key counts and scans leave it out.
 //! - A *version* is one write to a cell. Its *causal context* (`version`) has two parts. `seen` is the dots of the
-//!   versions that its writer had seen. The *absorbed* dots are those of the versions that it has beaten at this
-//!   replica. Two versions *conflict* if neither writer had seen the other.
+//!   versions that its writer had seen. `beaten_dots` is those of the versions that it has beaten at this replica. Two
+//!   versions *conflict* if neither writer had seen the other.
 //! - A cell is *displaced* when a merge replaces or covers it. A tombstone is *collected* when it is removed for good,
 //!   and an expired key is *purged* when its cells are.
 //! - A key with little data is normally *packed* into one byte string (`record`). Any other key is *unpacked*
@@ -27,7 +27,7 @@
 //! - The fingerprint is the sum of the hashes of the live cells, so it does not depend on their order of arrival. It
 //!   excludes keys that have expired at all members, because one node may have purged them before another.
 //! - The tombstone index lists exactly the stored tombstones.
-//! - A key keeps its slot as long as any of its cells is stored. Afterwards the slot may be reused.
+//! - A key keeps its ID as long as any of its cells is stored. Afterwards the ID may be reused.
 //!
 //! `lifecycle::stability` decides when a tombstone may be collected, and `lifecycle::expiry` when an expired key may be
 //! purged.
@@ -116,7 +116,7 @@ pub(crate) use removal::wins_tie_break;
 pub(super) use visible::VisibleKey;
 pub use visible::{Kind, Text};
 
-/// How many slots without a visible key, such as those of deleted keys, one scan call may skip. That takes a fraction
+/// How many key IDs without a visible key, such as those of deleted keys, one scan call may skip. That takes a fraction
 /// of a millisecond.
 const SKIPPED_KEYS_MAX: usize = 1_000;
 
@@ -127,12 +127,13 @@ const GARBAGE_BLOCKS_PER_CALL: usize = 64;
 /// The capacity that the list of displaced dots keeps between writes.
 const DISPLACED_CAPACITY: usize = 4_096;
 
-/// A position in an iteration over all stored cells, in slot order.
+/// A position in an iteration over all stored cells, in the order of the key IDs.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Cursor {
+    /// The key ID.
     slot: u64,
-    /// The last cell returned of the key in `slot`. It is not serialized, because a cursor that points into the middle
-    /// of a key never leaves its node.
+    /// The last cell returned of that key. It is not serialized, because a cursor that points into the middle of a key
+    /// never leaves its node.
     #[serde(skip)]
     after: Option<Bookmark>,
 }
@@ -207,9 +208,9 @@ struct Indexes {
     reserved_fingerprint: Fingerprint,
     /// The TTL index.
     deadlines: Deadlines,
-    /// Each member's *expiry watermark*: the time up to which, as that member has declared, keys have expired at all
-    /// members. A member publishes its watermark in a cell of a reserved key, called its *claim*. This map caches the
-    /// watermarks by the fields of those cells.
+    /// Each member's *expiry watermark*: that member has declared that every member has expired all keys due by then. A
+    /// member publishes it in its cell of `WATERMARKS_KEY`. This map caches the watermarks by the fields of those
+    /// cells.
     expiry_watermarks: BTreeMap<Field, WallTime>,
     /// The asynchronous flushes in progress.
     flush_marks: FlushMarks,
@@ -220,9 +221,9 @@ struct Indexes {
     /// Conflict detection normally assumes that a writer had seen all writes of earlier epochs. Late writes are the
     /// exception: they are from an earlier epoch, but the cluster wrote on without them.
     withheld_late_dots: Option<VersionVector>,
-    /// The dots of this replica's late writes that gossip is now spreading in eventual mode. They move here from `withheld_late_dots`
-    /// when the replica releases them. Peers get them only gradually, so they remain an exception: a write of this
-    /// epoch has seen them only if its causal context lists them.
+    /// The dots of this replica's late writes that gossip is now spreading in eventual mode. They move here from
+    /// `withheld_late_dots` when the replica releases them. Peers get them only gradually, so they remain an exception:
+    /// a write of this epoch has seen them only if its causal context lists them.
     released_late_dots: Option<VersionVector>,
     /// What this replica knows about concurrency beyond the causal contexts, such as which cells it wrote itself.
     causality: LocalCausality,
@@ -417,9 +418,9 @@ impl Store {
         )
     }
 
-    /// Merges one cell. If it wins, adds `beaten_dots` to its causal context. Those are the versions that the cell
-    /// had beaten at this replica before a snapshot stored it, so they are empty unless the cell comes from a snapshot.
-    /// `may_merge_in_place` allows the fast path, and only tests turn it off.
+    /// Merges one cell. If it wins, adds `beaten_dots` to its causal context. Those are the versions that the cell had
+    /// beaten at this replica before a snapshot stored it, so they are empty unless the cell comes from a snapshot.
+    /// Only tests turn off `may_merge_in_place`.
     fn merge_with_beaten_dots(
         &mut self,
         key: &Key,
@@ -446,7 +447,7 @@ impl Store {
         }
 
         // The general merge. First note what the indexes and the conflict records need to know about the key before it.
-        // `losses.captured_pairs` lists the captured conflicts, and this merge appends its own from `first_new_pair` on.
+        // This merge appends its conflicts to `captured_pairs`, from `first_new_pair` on.
         let NewCell { stamp, seq, content, seen } = new;
         let mut guard = locked.unpack();
         guard.stays_unpacked = !is_last_of_key;
@@ -463,8 +464,7 @@ impl Store {
 
         // Concurrent writes can leave values of several types in a key. Clients see only one type, and each hidden
         // value needs a conflict record. So list the cells that this merge may have hidden:
-        // - A removal can make another type visible, and so hide the values of `kind_visible_before`, the type visible
-        //   before.
+        // - A removal can make another type visible, and so hide the values of `kind_visible_before`.
         // - A new value can itself be hidden by a value of another type.
         if let Some(visible_kind) = kind_visible_before {
             indexes.losses.possibly_hidden.add_hidden_by_removal(entry, visible_kind);
@@ -489,8 +489,8 @@ impl Store {
             ConflictSearch::Done(None)
         };
 
-        // Update the indexes. If the key is the reserved one with the members' claims, or the one with the flush marks,
-        // also update the cached copy of its content.
+        // Update the indexes. If the key is the reserved one with the members' watermarks, or the one with the flush
+        // marks, also update the cached copy of its content.
         indexes.reindex_key(entry, before);
         if !key.is_reserved() {
             indexes.greatest_stamp = indexes.greatest_stamp.max(Some(stamp));
@@ -503,9 +503,8 @@ impl Store {
             self.reload_marks();
         }
 
-        // In a large key, `find_conflict` leaves the search to `find_conflict_with_local_writes`, which needs to check only the cells
-        // that this replica wrote. That call and `capture_stored_pair` look the key up again, so they can run only now
-        // that it is unlocked.
+        // In a large key, `find_conflict` leaves the search to `find_conflict_with_local_writes`. That call and
+        // `capture_stored_pair` look the key up again, so they can run only now that it is unlocked.
         let conflicting = match search {
             ConflictSearch::Done(conflicting) => conflicting,
             ConflictSearch::SearchLocalWrites => {
@@ -558,8 +557,7 @@ impl Store {
         self.map.get(key)?.view().cells().map(|cell| cell.stamp()).max()
     }
 
-    /// Restores a cell that [`Store::export_cells`] has returned. `beaten` has its absorbed dots: the versions that it
-    /// had beaten. `is_last_of_key` is as for `merge_cell`.
+    /// Stores a cell that [`Store::export_cells`] has returned. `is_last_of_key` is as for `merge_cell`.
     pub(super) fn import_cell(&mut self, stored: StoredCell, is_last_of_key: bool) {
         let StoredCell { stamp, seq, cell: CellWrite { key, field, content, seen }, beaten } =
             stored;
@@ -711,7 +709,7 @@ impl Store {
         Some((cell.stamp(), cell.dot(), cell.value().map(<[u8]>::len)))
     }
 
-    /// Returns the number of slots that a full scan visits, free ones included.
+    /// Returns the number of key IDs that a full scan visits, free ones included.
     pub(super) fn key_id_count(&self) -> usize {
         self.key_ids.len()
     }
@@ -720,7 +718,7 @@ impl Store {
         self.map.get_by_id(&self.key_ids, key_id)
     }
 
-    /// Iterates over all keys that have a stored cell, in slot order.
+    /// Iterates over all keys that have a stored cell, in the order of their IDs.
     fn keys(&self) -> impl Iterator<Item = Key> {
         (0..self.key_id_count() as u32).filter_map(|key_id| self.key_by_id(KeyId(key_id)))
     }
@@ -734,7 +732,7 @@ impl Store {
         !self.indexes.garbage.is_empty()
     }
 
-    /// Returns the key in `key_id` and its type, if clients can see it at `now`.
+    /// Returns the key with this ID and its type, if clients can see it at `now`.
     pub(super) fn visible_key_by_id(&self, key_id: usize, now: WallTime) -> Option<(Key, Kind)> {
         self.visible_key(&self.entry_by_id(key_id)?.view(), now)
     }
@@ -746,7 +744,7 @@ impl Store {
     }
 
     /// Calls `on_key` with the stored names of `count` keys that are visible at `now`, from `cursor` on. It finds fewer
-    /// if it has to skip many slots without a visible key.
+    /// if it has to skip many key IDs without a visible key.
     ///
     /// Returns the next cursor, or 0 at the end. A key that exists throughout the scan is reported exactly once. The
     /// cursor is valid only for this store.
@@ -824,8 +822,8 @@ impl Indexes {
         self.displaced.push(old.dot());
     }
 
-    /// Displaces all `fields` of a client's key, but not its whole-key cell `whole_key_cell`. Calls `on_displaced` for each
-    /// displaced cell.
+    /// Displaces all `fields` of a client's key, but not its `whole_key_cell`. Calls `on_displaced` for each displaced
+    /// cell.
     fn displace_all(
         &mut self,
         key: &Key,

@@ -1,7 +1,7 @@
-//! Stores the names and cells of a large key at stable positions, called *places*.
+//! Stores the cells of a large key and their names (fields) at stable indexes.
 //!
-//! Places are grouped into blocks of `BLOCK_LEN`. The names in a block share one buffer, which saves an allocation per
-//! name.
+//! The cells are grouped into blocks of `BLOCK_LEN`. The names in a block share one buffer, which saves an allocation
+//! per name.
 
 use super::places::{Arena, BLOCK_LEN};
 use super::version::Cell;
@@ -14,7 +14,7 @@ pub(super) struct CellArena {
     names: Vec<Box<NameBlock>>,
 }
 
-/// The concatenated names of [`BLOCK_LEN`] places. The name of a freed place remains until the place is reused.
+/// The concatenated names of `BLOCK_LEN` cells. A removed cell's name remains until its index is reused.
 #[derive(Clone)]
 struct NameBlock {
     bytes: Vec<u8>,
@@ -23,7 +23,7 @@ struct NameBlock {
 }
 
 impl NameBlock {
-    /// Returns the byte range of the name with this index in the block.
+    /// Returns the byte range of the name at this offset in the block.
     #[inline]
     fn span(&self, offset: usize) -> std::ops::Range<usize> {
         self.starts[offset] as usize..self.starts[offset + 1] as usize
@@ -34,7 +34,7 @@ impl NameBlock {
         &self.bytes[self.span(cell_index as usize % BLOCK_LEN)]
     }
 
-    /// Adds a name at `offset`, which must be the block's first unused index.
+    /// Adds a name at `offset`, which must be the block's first unused one.
     fn append(&mut self, offset: usize, name: &[u8]) {
         self.bytes.extend_from_slice(name);
         self.starts[offset + 1] = self.bytes.len() as u32;
@@ -58,12 +58,12 @@ impl NameBlock {
 }
 
 impl CellArena {
-    /// How many places there are, free ones too.
+    /// How many indexes there are, vacant ones too.
     pub(super) fn len(&self) -> usize {
         self.cells.len()
     }
 
-    /// Returns the place that the next cell will get.
+    /// Returns the index that the next cell will get.
     pub(super) fn next_index(&self) -> u32 {
         self.cells.next_index()
     }
@@ -82,7 +82,7 @@ impl CellArena {
             .map(|cell| (self.names[cell_index as usize / BLOCK_LEN].name(cell_index), cell))
     }
 
-    /// Stores a cell and its name at the place that `next_index` has announced.
+    /// Stores a cell and its name at `next_index`.
     pub(super) fn put(&mut self, name: &[u8], cell: Cell) {
         let (len_before, cell_index) = (self.len(), self.cells.put(cell) as usize);
         let (block, offset) = (cell_index / BLOCK_LEN, cell_index % BLOCK_LEN);
@@ -108,7 +108,7 @@ impl CellArena {
         self.cells.free_last_block()
     }
 
-    /// The cells from a place on, with their places and names.
+    /// The cells from the index `first` on, with their indexes and names.
     pub(super) fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, &[u8], &Cell)> {
         self.cells.iter_from(first).map(|(cell_index, cell)| {
             (cell_index, self.names[cell_index as usize / BLOCK_LEN].name(cell_index), cell)

@@ -1,5 +1,5 @@
-//! A sorted map from the names of a key's cells to their *places*. A place is the index of a cell within its key. The
-//! module `orders` uses the same map with sort keys instead of names.
+//! A sorted map from the names (fields) of a key's cells to their *cell indexes*, which say where the key stores them.
+//! The module `orders` uses the same map with sort keys instead of names.
 //!
 //! The names are stored in a sequence of short sorted vectors, like the *leaves* of a B-tree, so that an insert in the
 //! middle is cheap. A name that sorts before or after all others, as in a list push, needs no search. A `BTreeMap`
@@ -20,7 +20,7 @@ const LEAF_NAMES_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
 type Leaf = VecDeque<(Field, u32)>;
 
-/// A sorted map from cell names to places.
+/// A sorted map from cell names to cell indexes.
 #[derive(Clone, Default)]
 pub(super) struct SortedNames {
     leaves: VecDeque<Leaf>,
@@ -88,7 +88,7 @@ impl SortedNames {
         Boundary { leaf: self.leaves.len(), offset: 0 }
     }
 
-    /// The place of the cell with this name.
+    /// The index of the cell with this name.
     pub(super) fn get(&self, name: &[u8]) -> Option<u32> {
         let Boundary { leaf, offset } = self.search(name).ok()?;
         self.leaves.get(leaf)?.get(offset).map(|(_, cell_index)| *cell_index)
@@ -182,7 +182,7 @@ impl SortedNames {
         }
     }
 
-    /// Iterates over the places of the names whose indexes in the sorted order are in `ranks`.
+    /// Iterates over the cell indexes of the names whose ranks in the sorted order are in `ranks`.
     pub(super) fn by_rank(&self, ranks: std::ops::Range<usize>) -> Range<'_> {
         Range {
             leaves: &self.leaves,
@@ -191,7 +191,7 @@ impl SortedNames {
         }
     }
 
-    /// Iterates in order over the places of the names between `from` and `to`.
+    /// Iterates in order over the cell indexes of the names between `from` and `to`.
     pub(super) fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Range<'_> {
         // Finds the positions just before and just after a name.
         let around = |name: &[u8]| match self.search(name) {
@@ -212,7 +212,7 @@ impl SortedNames {
     }
 }
 
-/// An iterator over the places of the cells between two positions, in the order of their names.
+/// An iterator over the indexes of the cells between two positions, in the order of their names.
 #[derive(Clone)]
 pub(super) struct Range<'a> {
     leaves: &'a VecDeque<Leaf>,

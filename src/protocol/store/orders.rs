@@ -6,9 +6,9 @@
 //! hashing all for the next page of a scan, takes milliseconds at 50,000 members. So a large key builds each order on
 //! the first read that needs it, and maintains it from then on.
 //!
-//! An order maps each cell's sort key to the cell's *place*, its index in the key's storage.
+//! An order maps each cell's sort key to its *cell index*, which says where the key stores it.
 //!
-//! Invariant: an order depends only on the live values, and not on places or on the order in which cells arrived.
+//! Invariant: an order depends only on the live values, and not on cell indexes or on the order in which cells arrived.
 //! Commands that choose random members rely on that, because all replicas must choose the same ones from the same seed.
 
 use std::sync::OnceLock;
@@ -27,7 +27,7 @@ use crate::protocol::model::role::Role;
 /// The criterion by which cells are sorted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::protocol) enum Order {
-    /// List elements, by their position in the list, not by their place in the key's storage.
+    /// List elements, by their position in the list.
     List,
     /// Members of a sorted set, by their scores, and those of one score by name.
     Score,
@@ -50,7 +50,7 @@ const SLICES: u8 = 64;
 /// From this many cells on, a scan uses slices, because sorting all cells would block other clients for over 20 ms.
 const SLICED_MIN: usize = if cfg!(test) { 100 } else { 65_536 };
 
-/// The width of the `scan_hash` that orders a scan.
+/// The width of `scan_hash`.
 const HASH_BITS: u32 = 53;
 
 impl Order {
@@ -99,7 +99,7 @@ impl Clone for Orders {
 }
 
 impl Orders {
-    /// Returns the order `by`. If it is not cached, builds it from `cells`, which yields (place, field, cell).
+    /// Returns the order `by`. If it is not cached, builds it from `cells`, which yields (cell index, field, cell).
     pub(super) fn get<'a>(
         &self,
         by: Order,

@@ -4,7 +4,7 @@
 //! records of one size, and a long one has its own allocation. Other keys are stored unpacked. A hash table maps each
 //! key to a `Handle`, which says where its entry is.
 //!
-//! Each record is stored with a `RecordMeta`: the key's slot, which is its number in the store, and the time of its last use.
+//! Each record is stored with a `RecordMeta`: the key's ID, and the time of its last use.
 
 use std::hash::BuildHasher;
 use std::num::NonZeroU32;
@@ -26,8 +26,8 @@ const SIZE_STEP: usize = 8;
 
 /// The number of low bits of a handle that select the slab. There is at most one slab per record size.
 const SLAB_BITS: u32 = 7;
-// The two highest slab numbers name no slab. `UNPACKED_TAG` marks an unpacked entry, and `LONG_TAG` a record with its own
-// allocation. `UNPACKED_TAG` has all slab bits set, so it also serves as their mask.
+// The two highest slab numbers name no slab. `UNPACKED_TAG` marks an unpacked entry, and `LONG_TAG` a record with its
+// own allocation. `UNPACKED_TAG` has all slab bits set, so it also serves as their mask.
 const UNPACKED_TAG: u32 = (1 << SLAB_BITS) - 1;
 const LONG_TAG: u32 = UNPACKED_TAG - 1;
 
@@ -59,7 +59,7 @@ pub(super) struct Partition {
     pub(super) changed_at: u64,
 }
 
-/// The entries of a partition, in their three forms. `Arena` is an arena whose indexes are stable.
+/// The entries of a partition, in their three forms.
 #[derive(Default)]
 struct Entries {
     slabs: Vec<Slab>,
@@ -79,7 +79,7 @@ impl Handle {
         Some(self.0.get() & UNPACKED_TAG).filter(|slab| *slab < LONG_TAG).map(|slab| slab as usize)
     }
 
-    /// Returns the entry's index if the handle is of this `tag`, which is [`LONG_TAG`] or [`UNPACKED_TAG`].
+    /// Returns the entry's index if the handle's slab number is `tag`, which is `LONG_TAG` or `UNPACKED_TAG`.
     #[inline]
     fn index_if(self, tag: u32) -> Option<u32> {
         (self.0.get() & UNPACKED_TAG == tag).then(|| self.index())
@@ -270,7 +270,7 @@ impl Partition {
     }
 
     /// Removes a key. A slab fills the hole with its last record, whose key thus gets the freed handle. Returns the
-    /// removed key's last-use time, and the slot number of the moved key, if any.
+    /// removed key's last-use time, and the ID of the moved key, if any.
     pub(super) fn remove(
         &mut self,
         (hash, hasher): (u64, &FixedState),

@@ -1,19 +1,18 @@
-//! An arena whose items keep their index, called a *place*, until they are removed. It stores the cells of a large key,
-//! for example.
+//! An arena whose items keep their index until they are removed. It stores the cells of a large key, for example.
 //!
 //! Items are stored in blocks, so an insert never moves the others. A single vector of a million cells would be copied
 //! whole when it grows, which blocks all clients, and would take up to twice the memory.
 
-/// How many places share a block.
+/// How many items share a block.
 pub(super) const BLOCK_LEN: usize = 64;
 
 /// An arena of items with stable indexes.
 #[derive(Clone, Debug)]
 pub(super) struct Arena<T> {
     blocks: Vec<Vec<Option<T>>>,
-    /// The vacant places. The one that was freed last is reused first.
+    /// The indexes without an item. The one that was freed last is reused first.
     vacant: Vec<u32>,
-    /// The number of places, vacant ones included.
+    /// The number of indexes, vacant ones included.
     len: usize,
 }
 
@@ -24,12 +23,12 @@ impl<T> Default for Arena<T> {
 }
 
 impl<T> Arena<T> {
-    /// How many places there are, free ones too.
+    /// How many indexes there are, vacant ones too.
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    /// Returns the place that the next item will get.
+    /// Returns the index that the next item will get.
     pub(super) fn next_index(&self) -> u32 {
         let next = || u32::try_from(self.len).expect("an arena has fewer than 2^32 places");
         self.vacant.last().copied().unwrap_or_else(next)
@@ -49,7 +48,7 @@ impl<T> Arena<T> {
         self.blocks.get_mut(index as usize / BLOCK_LEN)?.get_mut(index as usize % BLOCK_LEN)
     }
 
-    /// Inserts an item and returns its place.
+    /// Inserts an item and returns its index.
     pub(super) fn put(&mut self, item: T) -> u32 {
         let next = self.next_index();
         if self.vacant.pop().is_none() {
@@ -65,7 +64,7 @@ impl<T> Arena<T> {
         next
     }
 
-    /// Removes and returns the item at `index`, which becomes free.
+    /// Removes and returns the item at `index`, which becomes vacant.
     pub(super) fn take(&mut self, index: u32) -> Option<T> {
         let item = self.entry_mut(index)?.take()?;
         self.vacant.push(index);
@@ -77,12 +76,12 @@ impl<T> Arena<T> {
         self.blocks.pop().is_some()
     }
 
-    /// Iterates over all items with their places, in ascending order of place.
+    /// Iterates over all items with their indexes, in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         self.iter_from(0)
     }
 
-    /// Like `iter`, starting at the place `first`.
+    /// Like `iter`, starting at the index `first`.
     pub(super) fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, &T)> {
         let blocks = self.blocks.get(first as usize / BLOCK_LEN..).unwrap_or_default();
         let entries = (first..).zip(blocks.iter().flatten().skip(first as usize % BLOCK_LEN));
@@ -99,7 +98,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// After any inserts and removals, every item is still at the place that it was given.
+        /// After any inserts and removals, every item is still at the index that it was given.
         #[test]
         fn items_keep_their_indexes(steps in proptest::collection::vec((0..4u8, 0..200u32), 0..600)) {
             let (mut entries, mut model) = (Arena::default(), BTreeMap::new());

@@ -88,7 +88,7 @@ impl Store {
         self.prefetch_all(keys.map(|key| PrefetchHint { key, ..PrefetchHint::default() }));
     }
 
-    /// Prepares for reading the `GROUP` keys whose numbers (slots) begin at `first`.
+    /// Prepares for reading the `GROUP` keys whose IDs begin at `first`.
     pub(super) fn prefetch_by_id(&self, first: usize) {
         let guards: Group<_> =
             (first..first + GROUP).filter_map(|key_id| self.entry_by_id(key_id)).collect();
@@ -129,7 +129,8 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
         .iter()
         .filter_map(|(reader, target)| Some((reader.map.try_partition(target.key())?, *target)))
         .collect();
-    // Pass 2: find the keys' entries in the partitions' hash tables. `guess_handle` goes by the hash, and compares no keys.
+    // Pass 2: find the keys' entries in the partitions' hash tables. `guess_handle` goes by the hash, and compares no
+    // keys.
     let handles: Group<_> =
         locked.iter().map(|((partition, hash), _)| partition.guess_handle(*hash)).collect();
     let entries: Group<_> = locked
@@ -158,9 +159,8 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
     for (fields, _) in &keys_with_fields {
         black_box((fields.hash_sum, fields.member_count(), fields.cells.is_large()));
     }
-    // Pass 5: find the cells' positions (`cell_indexes`) in their keys. The CPU looks only some 200 instructions ahead, so
-    // misses overlap only if little work lies between them. Therefore hash all names first, and look them up in a
-    // second loop.
+    // Pass 5: find the cells' indexes in their keys. The CPU looks only some 200 instructions ahead, so misses overlap
+    // only if little work lies between them. Therefore hash all names first, and look them up in a second loop.
     let hashes: Group<_> = keys_with_fields
         .iter()
         .map(|(fields, target)| {

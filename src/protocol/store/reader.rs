@@ -160,8 +160,8 @@ impl Reader {
         self.map.get_unless_flushed(key)?.view().kind(now)
     }
 
-    /// Returns the version of `key` at this replica, which changes whenever its visible cells do. In strong mode this
-    /// replica may be behind the log. To get the log's version, use
+    /// Returns the `WATCH` hash of `key` at this replica, which changes whenever its visible cells do. In strong mode
+    /// this replica may be behind the log. To get the log's hash, use
     /// [`Keys::Versions`](crate::protocol::command::operation::Keys::Versions).
     pub fn version(&self, key: &[u8], now: WallTime) -> Version {
         Version(
@@ -242,8 +242,8 @@ impl Reader {
         writer: Origin,
         now: WallTime,
     ) -> (Key, Seen) {
-        // `causal_context_for` leaves out the dots of the origin that it is given. For a deletion pass the origin 0, which no node
-        // has, so that it leaves out nothing.
+        // `causal_context_for` leaves out the dots of the origin that it is given. For a deletion pass the origin 0,
+        // which no node has, so that it leaves out nothing.
         let omitted_origin = if content.value().is_some() { writer } else { Origin(0) };
         // Fast path: the context is empty if only the omitted origin has written the key.
         let has_no_other_writer = |entry: &ReadGuard<'_>| match entry.stored() {

@@ -25,7 +25,7 @@ impl Store {
     /// versions that have lost to it here. For any other tombstone the result is empty. The context of a hash field's
     /// tombstone, for example, also lists the key's whole-key cell, which it has not beaten.
     ///
-    /// When a merge overwrites a cell, the store lists its dot for the deltas that are being sent. This function does
+    /// When a merge overwrites a cell, it adds the dot to `displaced`, which running deltas consult. This function does
     /// not, because the caller guarantees that no peer still needs the tombstone.
     pub(in crate::protocol) fn collect_tombstone(&mut self, dot: Dot) -> Option<Seen> {
         if !self.indexes.tombstones.contains(&dot) {
@@ -200,7 +200,7 @@ impl Store {
         dots.into_iter().filter_map(|dot| self.collect_tombstone(dot)).collect()
     }
 
-    /// Iterates over all stored cells, ordered by slot and then by field.
+    /// Iterates over all stored cells, ordered by key ID and then by field.
     pub(crate) fn all_cells(&self) -> impl Iterator<Item = (Stamp, Dot, CellWrite)> {
         self.keys().flat_map(|key| self.cells_of(&key))
     }

@@ -15,7 +15,6 @@ const ZEROING_STEP_BYTES: usize = 2_048;
 
 /// The metadata that is stored with a record.
 pub(super) struct RecordMeta {
-    /// The number that the store has given the key.
     pub(super) key_id: KeyId,
     pub(super) last_use: LastUse,
 }

@@ -1,4 +1,4 @@
-//! The hash index of a large key, which maps the name of each cell to its position in the key (its *place*).
+//! The hash index of a large key, which maps the name (field) of each cell to the cell's index within the key.
 //!
 //! A set member has one cell, an *add*, for each origin that added it. Only the *prefix* of their names, without the
 //! origin, is hashed, so one lookup finds them all.
@@ -16,7 +16,7 @@ const SPLIT_AT: usize = if cfg!(test) { 8 } else { 7_168 };
 /// A power of two, so that a mask selects the part.
 const PARTS: usize = if cfg!(test) { 4 } else { 256 };
 
-/// A hash table of places. It stores no names, so a lookup must compare the name of the cell at each candidate place.
+/// A hash table of cell indexes. It stores no names, so a lookup must compare the name of each candidate cell.
 #[derive(Clone)]
 pub(super) struct NameIndex {
     /// One table, or `PARTS` after the split.
@@ -54,7 +54,7 @@ impl NameIndex {
         (hash >> 32) as usize & (self.parts.len() - 1)
     }
 
-    /// Returns the first place with this hash that `is_match` accepts.
+    /// Returns the first cell index with this hash that `is_match` accepts.
     #[inline]
     pub(super) fn find(&self, hash: u64, mut is_match: impl FnMut(u32) -> bool) -> Option<u32> {
         self.parts[self.part(hash)].find(hash, |cell_index| is_match(*cell_index)).copied()
@@ -68,7 +68,7 @@ impl NameIndex {
         let must_split = self.len == SPLIT_AT && self.parts.len() == 1;
         let old_tables =
             must_split.then(|| std::mem::replace(&mut self.parts, vec![HashTable::new(); PARTS]));
-        // After a split, all old places are inserted again, before the new one.
+        // After a split, all old entries are inserted again, before the new one.
         let old_entries = old_tables
             .into_iter()
             .flatten()

@@ -65,7 +65,7 @@ impl UsageTracker {
         let entry = entry.stored();
         if self.0.bytes_left.load(Relaxed) == 0 {
             entry.last_use().touch(now);
-        // `idle` is 0 at the start of a lease, and reaches `LEASE_MILLISECONDS` at its end.
+        // The idle time is 0 at the start of a lease, and reaches `LEASE_MILLISECONDS` at its end.
         } else if entry.last_use().idle_milliseconds(now) > LEASE_MILLISECONDS / 2 {
             self.queue(entry, now);
         }
@@ -134,7 +134,7 @@ impl Reader {
 }
 
 impl Store {
-    /// Returns the key with the number `key_id` as a candidate for eviction, if clients can see it at `now`.
+    /// Returns the key with this ID as a candidate for eviction, if clients can see it at `now`.
     pub(in crate::protocol) fn eviction_candidate(
         &self,
         key_id: usize,
@@ -150,7 +150,7 @@ impl Store {
         Some(Candidate { key, idle_milliseconds, deadline: entry.view().deadline() })
     }
 
-    /// Iterates over the numbers (slots) of the keys that expire after `now`, the next to expire first.
+    /// Iterates over the IDs of the keys that expire after `now`, the next to expire first.
     pub(in crate::protocol) fn expiring_key_ids(
         &self,
         now: WallTime,
@@ -184,7 +184,7 @@ mod tests {
     use crate::protocol::model::id::Origin;
     use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 
-    /// Builds a store with the keys `0` to `99`, written at this time. Each key's slot is its number.
+    /// Builds a store with the keys `0` to `99`, written at this time. Each key's ID is its number.
     fn store(milliseconds: u64) -> Store {
         let mut store = Store::new(1);
         set_clock(&store, milliseconds);

@@ -32,7 +32,7 @@ pub(super) enum View<'a> {
     Unpacked(&'a Entry),
 }
 
-/// One cell with its field, which some functions call its name.
+/// One cell with its field.
 #[derive(Clone, Copy)]
 pub(super) enum CellView<'a> {
     Packed(PackedCell<'a>),
@@ -174,8 +174,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the cell with this dot. `cell_index` is the position that the store's dot index has for the cell. Only a
-    /// large key uses it.
+    /// Returns the cell with this dot. `cell_index` comes from the dot index. Only a large key uses it.
     #[inline]
     pub(super) fn find_by_dot(&self, dot: Dot, cell_index: u32) -> Option<CellView<'a>> {
         match self {
@@ -354,8 +353,8 @@ impl<'a> CellView<'a> {
         self.as_cell_ref().dot()
     }
 
-    /// Returns both parts of the causal context: the dots that the cell's writer had seen, and the `beaten_dots`.
-    /// Those are the dots of further versions, which lost to this cell when this replica merged them.
+    /// Returns both parts of the causal context: the dots that the cell's writer had seen, and its `beaten_dots`, of
+    /// the further versions that lost to this cell when this replica merged them.
     #[inline]
     pub(super) fn causal_context(&self) -> (Cow<'a, Seen>, Cow<'a, Seen>) {
         match self {

@@ -308,8 +308,7 @@ impl<'a> VisibleKey<'a> {
         )
     }
 
-    /// Returns an origin's count: the sum of its increments, and the stamp at which that count started
-    /// (`role::count_start`).
+    /// Returns an origin's count: the total of its increments, and the stamp of the first increment in it.
     pub(in crate::protocol) fn count_of_origin(&self, origin: Origin) -> Option<(i64, Stamp)> {
         let (value, stamp) = self.cell(&role::count_field_bytes(origin))?;
         Some((role::count_total(value), role::count_start(value, stamp)))
@@ -361,7 +360,7 @@ impl<'a> VisibleKey<'a> {
         cells.filter_map(|cell| Some((cell.field(), cell.value()?, cell.stamp())))
     }
 
-    /// Whether the cell of this name has a value.
+    /// Whether the cell with this field has a value.
     pub(in crate::protocol) fn has_field(&self, field: &[u8]) -> bool {
         self.value(field).is_some()
     }

@@ -50,8 +50,7 @@ impl Applier<'_> {
     /// from which its relative TTLs count.
     ///
     /// Returns `None` if the entry is void, because its `epoch` has ended. An entry with a header is also void if its
-    /// proposer's term has ended, or if the log's time was set back after it was proposed. `rewinds_at_proposal` is how often that
-    /// time had been set back at the proposal.
+    /// proposer's term has ended, or if the log's time was set back (*rewound*) after it was proposed.
     pub(crate) fn admit_entry(
         &mut self,
         epoch: Epoch,
@@ -101,7 +100,7 @@ impl Applier<'_> {
     }
 
     /// Applies the calls of one entry. `proposer_incarnation` is the random id that the proposing voter drew at its
-    /// start, and `entry_number` is that voter's number for the entry. `ttl_start` is the result of [`Self::admit_entry`], so
+    /// start, and that voter has assigned the `entry_number`. `ttl_start` is the result of [`Self::admit_entry`], so
     /// `None` means that the entry is void. `decoded_calls` are the decoded `calls`.
     ///
     /// If this voter has proposed the entry, returns the calls that it must submit again: all of them if the entry is
@@ -116,9 +115,9 @@ impl Applier<'_> {
     ) -> Vec<(Requester, Call)> {
         let is_own_entry = Some(proposer_incarnation) == self.log.incarnation();
         let call_count = calls.len();
-        // Requesters wait here only for this voter's own entries, and only until it gives an entry up. A `TtlStartCheck` is the
-        // time from which the entry's TTLs count. The voters' clocks must confirm it before a call that has set a TTL
-        // is answered (`requests::leases`).
+        // Requesters wait here only for this voter's own entries, and only until it gives an entry up. `ttl_check` has
+        // the time from which the entry's TTLs count. The voters' clocks must confirm that time before a call that has
+        // set a TTL is answered (`requests::leases`).
         let (requesters, ttl_check) = if is_own_entry {
             self.requests.remove_proposed(entry_number)
         } else {
@@ -265,12 +264,13 @@ impl Applier<'_> {
                 );
                 let (outcome, cells) = self.log.execute(self.writer.state, task, origin, moment);
                 let sets_ttl = task.step.uses_ttl_start() && cells.iter().any(is_deadline);
-                // A proposer that was paused chooses a start that is too early, so the TTL is too short. Before the
+                // A proposer that was paused chooses a TTL start that is too early, so the TTL is too short. Before the
                 // reply, `requests::leases` detects that by comparing the start returned here with the voters' clocks.
                 //
-                // If the log's time is later than the proposed start, the TTL counts from the log's time, but still
-                // return the proposed start. The log's time lags the real time, so it may be too early as well. It is
-                // nearer to the clocks, though, so the gap would pass as clock skew, and the pause would go unnoticed.
+                // If the log's time is later than the proposed start, the TTL counts from the log's time, but this
+                // still returns the proposed start. The log's time lags the real time, so it may be too early as well.
+                // But it is nearer to the voters' clocks, so their difference from it would pass as clock skew, and the
+                // pause would go unnoticed.
                 let proposed_start = Some(task.context.ttl_start).filter(|start| start.0 > 0);
                 let ttl_start = sets_ttl.then(|| proposed_start.unwrap_or(moment.wall));
                 (outcome.with_writes(self.write_as_log(cells)), ttl_start)

@@ -45,7 +45,7 @@ const CLIENT_WAIT_TIME: Duration = Duration::from_millis(100);
 /// The primary's delayed messages, and the timing of recent slots.
 #[derive(Debug, Default)]
 pub(super) struct Batching {
-    /// The slot in flight, and when it began.
+    /// The slot's number, and when it began.
     slot_in_flight: Option<(u64, Time)>,
     /// When the previous slot was decided.
     last_decided_at: Option<Time>,

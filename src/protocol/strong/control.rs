@@ -107,8 +107,7 @@ impl Control {
         }
     }
 
-    /// Forgets the voter set and the log at the start of a quorum-loss recovery. `voter_target` is the target number of
-    /// voters.
+    /// Forgets the voter set and the log at the start of a quorum-loss recovery.
     pub(crate) fn reset(&mut self, cx: &mut Context<'_>, voter_target: u32) {
         if cx.hard_state.voter.is_some() {
             // `Unseated` reports that this member is no longer a voter.

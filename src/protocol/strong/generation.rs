@@ -65,7 +65,6 @@ struct PeerGeneration {
     /// The peer's name, which the roster may lack.
     name: Option<String>,
     is_superseded: bool,
-    /// The number of the peer's generation.
     generation_number: u32,
     epoch: Epoch,
     /// The peer's voter id, if it has lost its consensus records and so cannot vote under that id any more.
@@ -212,7 +211,7 @@ impl Generations {
         handshake: &Handshake,
         relation: Relation,
     ) {
-        // `knows` is the peer's view of the voters and of its generation.
+        // The group info (`knows`) is the peer's view of the voters and of its generation.
         let group_info = handshake.knows.as_deref();
         let has_same_history = relation == Relation::Same;
         let peer_state = PeerGeneration {

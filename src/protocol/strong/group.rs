@@ -7,8 +7,8 @@
 //! - The library calls the primary its *leader*.
 //! - The library's durable state is a sequence of *records*. A voter has *recorded* a slot once it has stored a
 //!   proposal for it.
-//! - The journal stores records in consecutively numbered *parts* of up to about 1 MiB. A record's *number* is that of
-//!   its part, so several records can have the same number.
+//! - The journal stores records in consecutively numbered *parts* of up to about 1 MiB. A part can hold several
+//!   records.
 //! - A *checkpoint* replaces all earlier records. The library writes one when the log is truncated.
 //! - A *configuration* is the voter set of a range of slots. A change takes effect some slots after it is decided.
 //! - The *window* is the number of slots that may be undecided at once. A *pipelined* log has a window above 1.
@@ -149,9 +149,9 @@ pub(crate) struct Group {
     next_truncation: Option<(u64, Bytes)>,
     /// The batches of records that wait for a sync, oldest first.
     unsynced: VecDeque<UnsyncedRecords>,
-    /// The number of the last record.
+    /// The number of the part with the last record.
     last_part: u64,
-    /// The number of the last record that is durable.
+    /// The number of the last part that is durable.
     durable_part: u64,
     /// The records since the last checkpoint.
     records: Vec<Bytes>,
@@ -177,7 +177,7 @@ fn refusal_of(error: Error) -> Refused {
 }
 
 impl Group {
-    /// Starts `voter` from its stored records, of which the last has `last_part`. `seed` must be new for each start.
+    /// Starts `voter` from its stored records, which end in the part `last_part`. `seed` must be new for each start.
     ///
     /// # Errors
     /// When the records do not belong to this voter and group.
@@ -245,12 +245,12 @@ impl Group {
         self.voter
     }
 
-    /// The number of the last record that is durable.
+    /// The number of the last part that is durable.
     pub(crate) fn durable_part(&self) -> u64 {
         self.durable_part
     }
 
-    /// The records since the last checkpoint, and the number of the last one.
+    /// The number of the last part, and the records since the last checkpoint.
     pub(crate) fn records(&self) -> (u64, &[Bytes]) {
         (self.last_part, &self.records)
     }

@@ -114,7 +114,7 @@ impl InputHandler<'_> {
                 }
                 let operation = task.encode_at(self.state.level().get(), is_memory_full);
                 // `in_order` makes a read wait for its client's earlier writes. A write needs no such flag, because
-                // writes always keep their order. (`task.step` is what the task does.)
+                // writes always keep their order.
                 let in_order = in_order && !task.step.is_write();
                 self.dispatch(
                     requester,
@@ -181,8 +181,7 @@ impl InputHandler<'_> {
             In::StopFollowing => self.log.stop_following(self.state, self.hard_state, self.output),
             In::Joined(orphans) => {
                 self.orphans.store_all(self.state, orphans, self.output);
-                // If a switch to strong mode had left this member out, the join has brought it back. `clear_resync_flag` clears
-                // that mark, and returns whether it was set.
+                // The join completes any resync that this member needed after missing a switch to strong mode.
                 if self.hard_state.clear_resync_flag() {
                     self.state.record_hard_state(self.hard_state, self.output);
                 }
@@ -219,8 +218,8 @@ impl InputHandler<'_> {
         service::state(self.view(), &self.control.switch)
     }
 
-    /// Runs one *step*: a call into a part of [`Control`], which consists of the voter set, the mode switch, the
-    /// generations and the late writes. Then carries out the follow-ups that the call has queued in `Context::follow_ups`.
+    /// Calls `run` with [`Control`], which consists of the voter set, the mode switch, the generations and the late
+    /// writes. Then carries out the follow-ups that the call has queued.
     fn with_control<T>(&mut self, run: impl FnOnce(&mut Control, &mut Context<'_>) -> T) -> T {
         let (now, startup, next) = (self.now, self.startup, Vec::new());
         let Self {
@@ -246,7 +245,7 @@ impl InputHandler<'_> {
         result
     }
 
-    /// Carries out one follow-up that a step has queued.
+    /// Carries out one follow-up that a part of `Control` has queued.
     fn follow_up(&mut self, follow_up: FollowUp) {
         match follow_up {
             FollowUp::SendDurably(to, message) if self.state.has_journal() => {

@@ -125,9 +125,8 @@ impl<'a> History<'a> {
     /// Decides what this member does about a peer of the same generation that belongs to another group. `epoch` is this
     /// replica's.
     ///
-    /// Returns `None` if both are in the same group, or if one side has no group or no log yet. Only a member whose
-    /// group succeeds the peer's needs no log of its own for an answer.
-    /// That member gets `Keep` even before its new log has begun.
+    /// Returns `None` if both are in the same group, or if one side has no group or no log yet. The exception is a
+    /// member whose group succeeds the peer's: it gets `Keep` even before its own log has begun.
     pub(crate) fn compare_voter_groups(&self, other: &Self, epoch: Epoch) -> Option<GroupAction> {
         let (ours, theirs, their_ledger) = (self.group?, other.group?, other.ledger?);
         if ours.succeeds.contains(&theirs.id) {
@@ -157,7 +156,7 @@ impl<'a> History<'a> {
         Some(self.ledger?.opened.as_ref()?.epoch)
     }
 
-    /// Whether this node holds writes from before the generation `generation` began.
+    /// Whether this node holds writes from before `generation` began.
     fn has_writes_from_before(&self, generation: &Generation) -> bool {
         generation.origins.iter().any(|origin| self.vector.origin(*origin).is_some())
     }
@@ -239,6 +238,7 @@ impl<'a> History<'a> {
 /// 3. The lower id wins.
 fn pick_surviving_group(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> GroupAction {
     let forked_in = fork_epoch(ours, theirs);
+    // Unrelated groups have `forked_in == None`, which is less than any epoch.
     let was_strong_since_fork = |(_, ledger): GroupRef<'_>| {
         ledger.opened.as_ref().is_some_and(|strong_epoch| Some(strong_epoch.epoch) > forked_in)
     };

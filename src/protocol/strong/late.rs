@@ -279,7 +279,7 @@ impl LateWrites {
     }
 
     /// Whether step 2 is done: no resync is pending, and this member has the cluster's writes. In strong mode those are
-    /// `catch_up_target`. In eventual mode they are all writes of the last strong epoch.
+    /// the writes in `catch_up_target`. In eventual mode they are all writes of the last strong epoch.
     fn has_caught_up(&mut self, cx: &Context<'_>) -> bool {
         // If the link to the target's peer is down or no longer brings its writes, this member may never reach that
         // vector. Drop the target, so that the next handshake sets a new one.
@@ -328,10 +328,10 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
     let dots_peer_lacks = dots_beyond_base(cx.state, ledger).without(theirs);
     let peer_has_our_log_writes =
         || cx.state.vector().without(theirs).origin(strong_epoch.origin).is_none();
-    // The check above is not enough if this member is behind too. Suppose that slot 10 merged the late writes, and this
-    // member has a copy of the ledger from after that slot, but not the slot's dots. A peer at slot 9 would pass the
-    // check, although it lacks the late writes only because it is behind. So the peer must also have as many of the
-    // log's cells as the ledger counts.
+    // `peer_has_our_log_writes` is not enough if this member is behind too. Suppose that slot 10 merged the late
+    // writes, and this member has a copy of the ledger from after that slot, but not the slot's dots. A peer at slot 9
+    // would pass that check, although it lacks the late writes only because it is behind. So the peer must also have as
+    // many of the log's cells as the ledger counts.
     let peer_has_reached_ledger =
         || theirs.origin(strong_epoch.origin).map_or(0, |held| held.last()) >= strong_epoch.count;
     cx.hard_state.is_strong_mode()

@@ -154,9 +154,8 @@ impl Recall {
                             cx.state.raise_lamport(stamp.lamport);
                         }
                         // The reply to a write with a relative TTL must wait until the voters' clocks confirm the time
-                        // from which the TTL counts. `ttl_check` is that time, if the entry has one (see
-                        // `requests::leases`). An outcome does not say whether its write has set a TTL, so all of the
-                        // entry's writes wait.
+                        // from which the TTL counts (see `requests::leases`). An outcome does not say whether its write
+                        // has set a TTL, so if the entry has a `ttl_check`, all of its writes wait.
                         let ttl_check = ttl_check.filter(|_| outcome.may_have_written());
                         requests.answer_applied(cx.state.now(), requester, outcome, ttl_check);
                     }

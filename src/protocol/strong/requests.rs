@@ -123,16 +123,15 @@ impl Requester {
         }
     }
 
-    /// Returns when to reply `UNKNOWN` to a client whose write was proposed or forwarded at `sent_at`, and has no outcome
-    /// yet. Common clients time out after 5 s and silently repeat the write, which could apply it twice. So this
-    /// deadline is earlier than the ordinary timeout, and counts from the write's arrival.
+    /// Returns when to reply `UNKNOWN` to a client whose write was proposed or forwarded at `sent_at`, and has no
+    /// outcome yet. Common clients time out after 5 s and silently repeat the write, which could apply it twice. So
+    /// this deadline is earlier than the ordinary timeout, and counts from the write's arrival.
     ///
     /// Returns `None` if the ordinary timeout applies instead:
     /// - The requester is not a client.
     /// - The write was held for so long that a client that still waits must have a longer timeout (`doubt::deadline`).
-    /// - The write was held for a transfer, and that was still making progress more than half of the timeout after the
-    ///   write arrived. Too little time would remain for the write itself. `transfer_progress_at` is when the transfer last
-    ///   made progress.
+    /// - The write was held for a transfer, whose last progress came more than `REQUEST_TIMEOUT / 2` after the write
+    ///   arrived. Too little time would remain for the write itself.
     fn unknown_outcome_deadline(
         self,
         sent_at: Time,

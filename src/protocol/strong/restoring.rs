@@ -39,7 +39,7 @@ const CELL_BYTES_EXTRA: usize = 32;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RestoreBatch {
     cells: Vec<(Dot, CellWrite)>,
-    /// Whether this is a later part of a key that an earlier part has created. The caller of `take` sets it.
+    /// Whether this is a later part of a key that an earlier part has created. The caller of `next_batches` sets it.
     pub(crate) continues: bool,
 }
 
@@ -148,7 +148,7 @@ impl RestoreBatch {
         Some(reset.into_iter().chain(new_cells).collect())
     }
 
-    /// Encodes a batch's counts as its answer. [`Self::decode_answer`] decodes it.
+    /// Encodes a batch's counts as its answer.
     pub(crate) fn encode_answer(counts: &Restored) -> Answer {
         Answer::Bulk(msgpack::encode(counts))
     }

@@ -7,8 +7,8 @@
 //! Several receivers can divide the work. Each fetches one *stripe* of a part from its *source*, the offer's sender,
 //! and is that stripe's *forwarder* for the others (see `stripes`). *Padding* is filler that measures a link's rate.
 //!
-//! In the comments on `Frame`, "the sender" usually means the sender of that frame, and "if it is lost" refers to that
-//! frame.
+//! In the comments on `Frame`, "the sender" and "the receiver" usually mean those of that frame, and "if it is lost"
+//! refers to that frame.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -60,8 +60,8 @@ pub(super) enum Frame {
     Ack {
         mark: u64,
         unwanted: Option<PartName>,
-        /// The total bytes of the peer's parts that have arrived over this link or from forwarders. Since wire
-        /// level 28.
+        /// The total bytes of the acknowledged peer's own parts that have arrived at this frame's sender, directly or
+        /// through forwarders. Since wire level 28.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         arrived: Option<u64>,
     },

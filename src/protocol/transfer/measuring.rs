@@ -30,8 +30,8 @@ impl Transfers {
         let is_measuring = self.poll_rate_measurements(now);
         let state = &mut *self.0.lock();
         let State { links, queue_delay, load, is_loaded, link_test_until, .. } = state;
-        // During a link test, assume that there is a queue (see `assume_load_until`). That makes the node count as loaded
-        // below.
+        // During a link test, assume that there is a queue (see `assume_load_until`). That makes the node count as
+        // loaded below.
         if now < *link_test_until {
             queue_delay.observe(now, QUEUE_TIME);
         }

@@ -205,7 +205,7 @@ impl Transfers {
         let (frame, receipt) = {
             let State { cache, links, trial, queue_delay, .. } = &mut *self.0.lock();
             // `striping` has the receivers that exchange stripes, and whether they must at first fetch everything from
-            // this node. They must while the trial measures the rate of whole copies (`is_probing`).
+            // this node. They must while the trial measures the rate of whole copies.
             let striping = match &outline.forwarders[..] {
                 // A voter that has missed log entries can fetch stripes from the peers that still cache them.
                 _ if outline.kind == Kind::Log => {
@@ -251,8 +251,8 @@ impl Transfers {
                 receiving.on_offer(now, (from, &links[&from]), offer, cache, &mut actions)
             }
             Frame::Piece(piece) => {
-                // This node may be forwarding the part. Peers that have been sent all that had arrived here can now be
-                // sent more.
+                // This node may be forwarding the part while it arrives. Resume the peers that were waiting for more of
+                // it.
                 let resumed_peers =
                     links.iter_mut().filter_map(|(to, it)| it.resume(piece.name).then_some(*to));
                 peers_to_serve.extend(resumed_peers);
@@ -315,6 +315,7 @@ impl Transfers {
                 activity.progressed_at.extend(shards.into_iter().map(|it| (it, now)))
             }
             Frame::Pending(ids) => activity.record_pending(now, &ids),
+            // A long command is blocking the peer.
             Frame::Busy => drop(activity.blocked_at.insert(Some(from), now)),
             Frame::Withdrawn(offer_ids) => receiving.on_withdrawn(from, &offer_ids),
         }

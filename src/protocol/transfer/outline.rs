@@ -32,8 +32,8 @@ const ENTRY_PART_BYTES_MIN: usize = 768;
 /// A value is first searched for by this many leading bytes, which is cheaper than a search for all of it.
 const SEARCH_PREFIX_BYTES: usize = 32;
 
-/// What a queued message carries. The sender needs to know that in order to report the message as pending, or to
-/// withdraw it.
+/// Which requests or cells a queued message carries, so that the sender can report the requests as pending, or withdraw
+/// a push of the cells.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Subject {
     #[default]

@@ -70,8 +70,8 @@ pub(super) struct Receiving {
 #[derive(Debug)]
 struct ParkedMessage {
     from: NodeId,
-    /// The time without a piece after which the sender counts as stalled. After half of this time, its parts are
-    /// already requested from other peers that have offered them.
+    /// The time without a piece after which the message's sender counts as stalled. But once that sender has been
+    /// silent for half of this time, the message's parts are already requested from other peers that have offered them.
     stall_timeout: Duration,
     /// Whether the sender's link supports stripes.
     supports_stripes: bool,
@@ -347,7 +347,8 @@ impl Receiving {
     }
 
     /// Stores and acknowledges a piece, and delivers the messages that are now complete. With each piece, a source also
-    /// says whether to fetch all stripes from it or to use the forwarders. If that has changed, the requests are moved.
+    /// says whether to fetch all stripes from it or to use the forwarders. If that has changed, this node requests the
+    /// stripes from their new senders.
     pub(super) fn on_piece(
         &mut self,
         now: Time,
@@ -380,8 +381,8 @@ impl Receiving {
         if let Some(offer_id) =
             fetch.striped_offer_id(&self.parked).filter(|_| fetch.source == from)
         {
-            // Request the rest of each affected stripe from its new sender. A `Forward` with an empty range cancels it
-            // at the old one.
+            // Request the rest of each affected stripe from its new sender, and cancel it at the old one. A `Forward`
+            // with an empty range cancels a request at a forwarder and at the source alike.
             for (forwarder, missing) in fetch.assembly.set_source_only(now, is_source_only) {
                 let cancel = Frame::Forward(name, missing.end..missing.end);
                 let (for_source, for_forwarder) = if is_source_only {

@@ -47,14 +47,15 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 
 /// An offer may carry this many bytes of parts even if pieces fill the window, so that a small write does not wait for
-/// a large one. That ends once twice the window is in flight.
+/// a large one. But an offer carries none once twice the window is in flight.
 const CARRIED_BYTES_ALLOWED_MIN: usize = 16 << 10;
 
 /// An offer carries at most this many bytes of parts, or `quick_part_bytes_max` if that is more.
 const CARRIED_BYTES_MAX: usize = 256 << 10;
 
-/// Once the open offers to a peer have this many bytes of new parts, further messages to it are dropped. The protocol
-/// retries them. Clients' requests and replies have `OFFERED_CLIENT_BYTES_MAX` instead.
+/// Once the open offers to a peer have this many bytes of *new* parts, those that the peer is not known to have,
+/// further messages to it are dropped. The protocol retries them. Clients' requests and replies have
+/// `OFFERED_CLIENT_BYTES_MAX` instead.
 const OFFERED_BYTES_MAX: usize = 128 << 20;
 
 /// A second limit like `OFFERED_BYTES_MAX`, as a fraction of the node's memory limit. `is_overloaded` says which offers
@@ -72,8 +73,8 @@ pub(super) const OFFERS_MAX: usize = 16_384;
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A receiver may get the same piece of a stripe twice, from the stripe's forwarder and from this node. Small pieces
-/// keep that waste low. So such a piece has at most its part's size divided by this, or `SHORT_STRIPE_PIECE_BYTES` if that is
-/// more.
+/// keep that waste low. So such a piece has at most `max(part size / STRIPE_PIECE_DIVISOR, SHORT_STRIPE_PIECE_BYTES)`
+/// bytes.
 const STRIPE_PIECE_DIVISOR: usize = 32;
 const SHORT_STRIPE_PIECE_BYTES: usize = 16 << 10;
 
@@ -89,9 +90,9 @@ const STRIPING_OVERHEAD: Duration = Duration::from_millis(4);
 /// A receiver lags if this many parts of striped pushes have started for it and are not confirmed yet.
 const STARTED_PARTS_MAX: usize = 3;
 
-/// Says whether a peer has all parts of an offer. The open offer has one clone, and the caller gets the other. A voter
-/// keeps its clone when it *stages* a large log entry, which means that it sends the entry to the other voters before
-/// proposing it.
+/// Says whether a peer has all parts of an offer. The open offer has one clone, and the caller of `offer` gets the
+/// other. A voter keeps its clone when it *stages* a large log entry, which means that it sends the entry to the other
+/// voters before proposing it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Receipt(Arc<AtomicBool>);
 
@@ -566,7 +567,7 @@ impl Sending {
         }
     }
 
-    /// Withdraws the shard's unsent pushes in which no cell's dot satisfies `is_still_stored`, and returns their offer IDs.
+    /// Withdraws the shard's unsent pushes whose cells have all been overwritten, and returns their offer IDs.
     ///
     /// A push is withdrawn only once the peer has requested its parts. That shows that the offer has arrived, so the
     /// withdrawal cannot overtake it.

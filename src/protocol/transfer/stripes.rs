@@ -36,12 +36,12 @@ pub(crate) const STRIPES_MAX: usize = 64;
 /// the source.
 const LAG_DIVISOR: usize = 4;
 
-/// While the source measures the rate of whole copies (see `trial`), receivers fetch all stripes from it, and the
-/// forwarders send nothing. When the measurement ends, the forwarders' stripes would seem to lag at once. So for twice
-/// the time that the measurement took, the source's *head start*, they do not count as lagging.
+/// During a *probe*, the source measures the rate of whole copies (see `trial`). Receivers then fetch all stripes from
+/// it, and the forwarders send nothing. When the probe ends, the forwarders' stripes would seem to lag at once. So they
+/// do not count as lagging for a further `2 * (the probe's duration - SHORT_PROBE_TIME)`.
 ///
-/// This much is first subtracted from the head start. If the measurement was that short, the source is fast, and will
-/// send the rest sooner than forwarders that have only just begun.
+/// A probe that is shorter than this gives them no such grace period. The source is then fast, and will send the rest
+/// sooner than forwarders that have only just begun.
 const SHORT_PROBE_TIME: Duration = Duration::from_millis(20);
 
 /// Assigns a forwarder to each stripe of a message's large parts.

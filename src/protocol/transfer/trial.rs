@@ -27,8 +27,8 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
 /// The duration of one interval of a probe. An interval ends sooner if `INTERVAL_BYTES_MAX` have been fetched in it.
-/// But it always lasts for two round trips, and until `INTERVAL_BYTES_MIN` have been fetched. The first interval is
-/// ignored, because it measures only an initial burst.
+/// But it always lasts for at least two round trips, and at least until `INTERVAL_BYTES_MIN` have been fetched. The
+/// first interval is ignored, because it measures only an initial burst.
 const PROBE_INTERVAL_TIME: Duration = Duration::from_millis(20);
 const INTERVAL_BYTES_MIN: u64 = 32 << 10;
 const INTERVAL_BYTES_MAX: u64 = 256 << 10;
@@ -79,11 +79,11 @@ pub(super) struct TrialStats {
     arrived_bytes: u64,
     /// How many of those bytes came directly from this node.
     ///
-    /// A probe uses this and not `arrived_bytes`. A receiver reports only when it acknowledges a piece from this node. So the
-    /// last forwarded bytes of one value are reported with the first piece of the next, and would inflate the probed
-    /// rate.
+    /// A probe uses this and not `arrived_bytes`. A receiver reports only when it acknowledges a piece from this node.
+    /// So the last forwarded bytes of one value are reported with the first piece of the next, and would inflate the
+    /// probed rate.
     direct_bytes: u64,
-    /// The value of `direct_bytes` at the start of each of the probe's last two intervals.
+    /// The value of `direct_bytes` at the start of each of the probe's last two intervals, the earlier one first.
     direct_bytes_at_interval_starts: [u64; 2],
     /// Set while the receiver is fetching.
     fetch_period: Option<FetchPeriod>,
@@ -252,7 +252,7 @@ impl StripeTrial {
     }
 
     /// Handles a receiver's acknowledgement of `acknowledged_bytes`, in which it also reports its new total of
-    /// `arrived_bytes` bytes. During a probe, this advances the probe. Otherwise it extends the receiver's sample, and checks
+    /// `arrived_bytes`. During a probe, this advances the probe. Otherwise it extends the receiver's sample, and checks
     /// whether the receivers should fall back.
     pub(super) fn on_arrival_report(
         &mut self,
@@ -294,7 +294,7 @@ impl StripeTrial {
                 trial_stats.sample = trial_stats.sample.halved();
             }
             // While another node's transfer uses the network, whole copies would not reach the probed rate either.
-            // Predict nothing then, so that `whole_copy_bytes` falls back on the bytes that this node sent directly.
+            // Predict nothing then, so that `whole_copy_bytes` returns the bytes that this node sent directly.
             let rate = if now < self.other_traffic_until { 0.0 } else { rate };
             trial_stats.sample = trial_stats.sample.add(StripeSample {
                 arrived_bytes: new_bytes as f32,

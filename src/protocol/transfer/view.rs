@@ -148,8 +148,8 @@ impl ShardTransfers {
         has_withdrawable
     }
 
-    /// Whether a large request that was sent at `sent_at` is probably still in transit: it was sent, or one of the shard's
-    /// transfers made progress, within the last `PROGRESS_TIMEOUT`.
+    /// Whether a large request is probably still in transit: it was sent, or one of the shard's transfers made
+    /// progress, within the last `PROGRESS_TIMEOUT`.
     pub(crate) fn is_likely_in_transit(&self, sent_at: Time, now: Time) -> bool {
         now < sent_at.max(self.progressed_at().unwrap_or(sent_at)) + PROGRESS_TIMEOUT
     }

@@ -40,9 +40,9 @@ pub(super) const INITIAL_WINDOW_BYTES: usize = 64 << 10;
 /// The window's maximum size: twice QUIC's stream window.
 const WINDOW_BYTES_MAX: usize = 2 << 20;
 
-/// A piece of a stripe has `STRIPE_PIECE_FIXED_BYTES`, plus what its link delivers in `STRIPE_PIECE_TIME`. Pieces are short because
-/// all links of a node carry stripes at once, and because a receiver can forward a piece only when all of it has
-/// arrived. The fixed part is the same for slow and fast links, which evens out their rates.
+/// A piece of a stripe has `STRIPE_PIECE_FIXED_BYTES`, plus what its link delivers in `STRIPE_PIECE_TIME`. Pieces are
+/// short because all links of a node carry stripes at once, and because a receiver can forward a piece only when all of
+/// it has arrived. The fixed part is the same for slow and fast links, which evens out their rates.
 const STRIPE_PIECE_FIXED_BYTES: usize = 3 << 10;
 const STRIPE_PIECE_TIME: Duration = Duration::from_millis(6);
 
@@ -98,7 +98,8 @@ impl QueueDelay {
     }
 
     /// Records a piece from a peer. Other nodes are then filling the queues too, so even the first piece of our own
-    /// burst may have waited. `shortest_ack_time` is set to zero, so that it has no effect during this burst.
+    /// burst may have waited. `shortest_ack_time` is set to zero, so that `update_bandwidth_delay` goes by the links'
+    /// estimates alone during this burst.
     pub(super) fn record_received_piece(&mut self, now: Time) {
         self.record_piece(now);
         self.shortest_ack_time = Some(Duration::ZERO);
@@ -115,7 +116,7 @@ impl QueueDelay {
         })
     }
 
-    /// Whether transfers were using the queues within the last `within`.
+    /// Whether transfers were using the queues at any time from `now - within` on.
     pub(super) fn was_busy(&self, now: Time, within: Duration) -> bool {
         !self.delay.is_zero() && now < self.expires_at + within
     }
@@ -293,8 +294,8 @@ impl Window {
     /// Adapts the window to a mark that was acknowledged after `elapsed`.
     fn resize(&mut self, mark: &Mark, elapsed: Duration, target_ack_time: Duration) {
         // Find the window with which the acknowledgement would have taken `target_ack_time`. For example, if 100 KB in
-        // flight took twice that time, it is 50 KB. It is at most twice the bytes that were in flight, before the
-        // constant is added.
+        // flight took twice that time, it is 50 KB. The result is capped at twice the bytes that were in flight, and
+        // `EXTRA_BYTES_PER_LINK` is added afterwards.
         let target_bytes = (mark.in_flight_bytes_at_send as f32
             * target_ack_time.div_duration_f32(elapsed).min(2.0))
             as usize

@@ -92,8 +92,8 @@ impl HardState {
         self.lineage.superseded_by.is_some()
     }
 
-    /// Whether the log has no working voter left: this member, whose node id is `own_node`, is the only voter in the ledger,
-    /// but it has lost that voter id or no longer follows the log.
+    /// Whether the log has no working voter left: this member is the only voter in the ledger, but it has lost that
+    /// voter id or no longer follows the log.
     pub(crate) fn has_lost_only_vote(&self, own_node: NodeId) -> bool {
         let is_only_voter = self.ledger.voter_set.values().eq([&own_node]);
         is_only_voter && !(self.is_voter_in(&self.ledger) && self.following)
@@ -193,7 +193,7 @@ impl HardState {
     }
 
     /// Resets the state for the generation that this member has joined: there is no group, no fence and no pending
-    /// resync. `wanted_voters` is the target number of voters. Returns the generation's first epoch.
+    /// resync. Returns the generation's first epoch.
     pub(crate) fn begin_generation(&mut self, wanted_voters: u32) -> Epoch {
         let (epoch, wall) = (self.lineage.generation.epoch, self.ledger.wall);
         self.ledger = Ledger { epoch, wall, wanted: wanted_voters, ..Ledger::default() };
@@ -314,7 +314,7 @@ pub(crate) struct StoredFlag {
     /// The ids of the switch requests that members have made because of their flag, and that an operator has cancelled
     /// with `quorumor mode` at this node.
     pub(crate) cancelled: Vec<u64>,
-    /// Whether `quorumor mode eventual` was given before the cluster was ever strong.
+    /// Whether the operator ran `quorumor mode eventual` before the cluster was ever strong.
     pub(crate) declined: bool,
 }
 

@@ -176,8 +176,8 @@ pub struct Call {
     #[serde(default)]
     pub(crate) author: Option<Author>,
     /// How long ago the client's node received the call. That node sets it when it sends the call again to another
-    /// voter, which may answer from its reply cache. The voter uses it to check that a TTL set by the first copy did
-    /// not start too early. Never in the log. Level 29.
+    /// voter, which may answer from its reply cache. From the age, the voter can tell whether a TTL that the first copy
+    /// has set began before the client sent the call. Never in the log. Level 29.
     #[serde(default)]
     pub(crate) age: Option<Duration>,
     /// Set when a voter returns the call unexecuted because it has no disk space for it. Never in the log. Level 29.
@@ -466,8 +466,8 @@ pub(crate) struct Rewind {
     /// The log's time at the instant when the members' clocks showed `to`. The log's time goes back by `from - to`.
     pub(crate) from: WallTime,
     pub(crate) to: WallTime,
-    /// The log's Lamport counter when the proposer saw the log's time jump forward, or first saw that time. Expiry
-    /// times that were written after it were computed from the wrong time, so they go back by `from - to` too.
+    /// The log's Lamport counter when the proposer saw the log's time jump forward, or first saw the wrong time. Expiry
+    /// times with a later counter were computed from the wrong time, so they go back by `from - to` too.
     pub(crate) since: Lamport,
 }
 

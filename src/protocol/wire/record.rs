@@ -413,8 +413,8 @@ impl Append {
         self.add(KIND_DAMAGED, &());
     }
 
-    /// Adds records of the consensus library, the last of which has `last_number`. With `replace` they replace all earlier
-    /// such records, and otherwise they follow them.
+    /// Adds records of the consensus library, the last of which has `last_number`. With `replace` they replace all
+    /// earlier such records, and otherwise they follow them.
     pub(crate) fn consensus_records(&mut self, last_number: u64, replace: bool, records: &[Bytes]) {
         self.add(KIND_CONSENSUS, &(last_number, replace, records));
         self.allow_split();
@@ -611,8 +611,8 @@ impl RecordedCell {
     }
 }
 
-/// Decodes the records in `bytes` in order, and stops after the first error. `last_cell` holds the stamp and sequence number
-/// of the preceding cell, and is updated with each cell.
+/// Decodes the records in `bytes` in order, and stops after the first error. `last_cell` holds the stamp and sequence
+/// number of the preceding cell, and is updated with each cell.
 pub(crate) fn read<'a>(
     mut bytes: &'a [u8],
     last_cell: &'a mut Option<(Stamp, u64)>,

@@ -175,10 +175,11 @@ impl WritePath<'_> {
                 }
             }
             Merged::Ended { concurrent_with } | Merged::Lost { concurrent_with } => {
-                // The store may have missed a conflict. A causal context lists only the last dot of each origin. If an
-                // origin's dot 6 arrived here before its dot 5, a write made in between appears to have seen both. So
-                // if the loser is a new element, and the winner is this replica's own write of the whole key, report a
-                // conflict anyway: this replica wrote before the element arrived.
+                // The store may have missed a conflict, because a causal context lists only the last dot of each
+                // origin. Suppose that B's write 6 arrives here, this replica then replaces the whole key, and only
+                // then B's write 5 arrives with an element of it. The replacement's context lists 6, and so appears to
+                // include 5. So if the loser is a new element, and the winner is this replica's own write of the whole
+                // key, report a conflict anyway: this replica wrote before the element arrived.
                 let store = Some(self.state.store()).filter(|_| is_new_value);
                 let own_whole_key_write = || store?.superseding_local_write(&key, &field, stamp);
                 if let Some(winner) = concurrent_with.or_else(own_whole_key_write) {
@@ -190,9 +191,9 @@ impl WritePath<'_> {
         has_won
     }
 
-    /// Passes a winning cell of a reserved key to its component. A member's *claim*, the time up to which it treats
-    /// TTLs as expired, goes to `expiry`. The *marks* that record a flush need nothing here, because the store applies
-    /// them. Other cells go to the roster, which ignores those that are not roster entries.
+    /// Passes a winning cell of a reserved key to its component. A member's expiry watermark, the time up to which it
+    /// treats TTLs as expired, goes to `expiry`. The *marks* that record a flush need nothing here, because the store
+    /// applies them. Other cells go to the roster, which ignores those that are not roster entries.
     fn apply_reserved(&mut self, key: &Key, field: &Field, stamp: Stamp, content: &Content) {
         if is_watermarks_key(key) {
             self.expiry.on_watermarks(self.state, content);
@@ -227,9 +228,9 @@ impl WritePath<'_> {
                     output,
                 );
             }
-            // `writer_had_seen` can fail to recognize that case at a replica that gets the write late, as after an
+            // `writer_had_seen` can fail to recognize A's collection at a replica that gets A's write late, as after an
             // absence. If a peer already had both the write and the delete when its link opened, that peer was in a
-            // better position to judge. So in that case too, remove the store's record that the delete has lost a
+            // better position to judge. So in either case, remove the store's record that the delete has lost a
             // conflict.
             if was_seen || (loser.is_deletion && self.gossip.peers().any_had_both(dot, loser.dot)) {
                 self.state.store_mut().withdraw_pair(loser.dot);
@@ -274,8 +275,8 @@ impl WritePath<'_> {
         Some(results)
     }
 
-    /// Like `validate_and_merge`, but also forwards the writes if an experimental overlay asks for that and `may_forward` is set.
-    /// `carrier` says whether they came by a push or a round.
+    /// Like `validate_and_merge`, but also forwards the writes if an experimental overlay asks for that and
+    /// `may_forward` is set. `carrier` says whether they came by a push or a round.
     pub(crate) fn receive(
         &mut self,
         peer: NodeId,

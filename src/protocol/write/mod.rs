@@ -1,7 +1,7 @@
 //! The write path: how a write gets its stamp, and how it enters the store.
 //!
-//! In eventual mode a client's command becomes cells ([`WritePath::execute`]). They get one Lamport [`stamp`], and
-//! [`WritePath::commit`] pushes the write to the peers and merges it here.
+//! In eventual mode a client's command becomes cells ([`WritePath::execute`]). They get one Lamport stamp
+//! ([`stamped_write`]), and [`WritePath::commit`] pushes the write to the peers and merges it here.
 //!
 //! `merge` applies every write: this node's, its peers' and the log's. `restore` rewrites the keys of a backup.
 
@@ -149,8 +149,8 @@ impl WritePath<'_> {
         (stamp, dot)
     }
 
-    /// Publishes this node's expiry watermarks, its *claim*: the times up to which it treats TTLs as expired
-    /// (`lifecycle::expiry`). Writes nothing if the claim is too large for a cell.
+    /// Publishes this node's expiry watermarks: the times up to which it treats TTLs as expired (`lifecycle::expiry`).
+    /// Writes nothing if they are too large for a cell.
     pub(crate) fn write_watermark(
         &mut self,
         now: Time,
@@ -166,7 +166,7 @@ impl WritePath<'_> {
         }
     }
 
-    /// Continues under a new origin, with an incarnation number above `incarnation_above`.
+    /// Continues under a new origin, with an incarnation number greater than `incarnation_above`.
     pub(crate) fn begin_incarnation(&mut self, incarnation_above: u64, output: &mut Output) {
         self.roster.record_ended(self.state, [self.state.config().incarnation]);
         self.state.begin_incarnation(incarnation_above, output);

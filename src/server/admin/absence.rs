@@ -50,8 +50,8 @@ pub(crate) struct MemberOrphans {
 pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
     let mut status = BacklogStatus::default();
     let mut retired = BTreeMap::<NodeId, Absent>::new();
-    // The home replica's roster lists the whole cluster, so it decides: a member that only a data shard (`is_data_shard`)
-    // has retired is taken off the list again. This relies on `all` returning the home replica last.
+    // The home replica's roster lists the whole cluster, so it decides: a member that only a data shard has retired is
+    // taken off the list again. This relies on `all` returning the home replica last.
     for replica in replicas.all() {
         let guard = replica.lock();
         let shard = guard.shard();

@@ -362,8 +362,9 @@ impl Backup {
     /// Like [`Self::next_bytes`], without blocking and with the reason for an early end.
     pub(crate) async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, BackupAborted> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
-        // `NextSection::VectorAndState` is left in `self.next` because it follows `FileHeader`. In the other cases, the end of this
-        // function overwrites it. A collector tracks its own position, so with a collector only `FileHeader` matters.
+        // `NextSection::VectorAndState` is left in `self.next` because it follows `FileHeader`. In the other cases, the
+        // end of this function overwrites it. A collector tracks its own position, so with a collector only
+        // `FileHeader` matters.
         let slice = match (
             std::mem::replace(&mut self.next, NextSection::VectorAndState),
             &mut self.collector,

@@ -128,7 +128,7 @@ impl ClusterFile {
         }
     }
 
-    /// Returns the new contents, or `None` if the file is current. An `active_addresses` member without known addresses keeps its
+    /// Returns the new contents, or `None` if the file is current. An active member without known addresses keeps its
     /// previous ones.
     fn new_contents(
         &self,

@@ -187,8 +187,8 @@ fn fill_in_writer_names(replicas: &Replicas) {
     }
 }
 
-/// Confirms the pending records that are at least `age_min` old, or all if `age_min` is zero. A record whose losing value is
-/// visible again is dropped instead.
+/// Confirms the pending records that are at least `age_min` old, or all if `age_min` is zero. A record whose losing
+/// value is visible again is dropped instead.
 fn confirm_pending(replicas: &Replicas, age_min: Duration) {
     let (host, now) = (&replicas.home.host, wall().0);
     let until = WallTime(if age_min.is_zero() {

@@ -33,7 +33,7 @@ use crate::task;
 /// How long the readiness check waits for a linearizable read.
 const QUORUM_READ_TIME: Duration = Duration::from_secs(2);
 
-/// How often [`halted`] polls. A halted node already refuses requests, so this can be slow.
+/// How often `wait_for_halt` polls. A halted node already refuses requests, so this can be slow.
 const HALT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long after its start a node is unready if it has not synced with any peer. The wait is short, because all its
@@ -142,7 +142,7 @@ impl Partitioned {
         readiness
     }
 
-    /// Describes the start-up step that is still pending, if any. It checks, in this order:
+    /// Describes the part of the start-up that is still pending, if any. It checks, in this order:
     /// 1. that this node's serving replicas have finished their own start-up;
     /// 2. that the node waits neither for its vote in the control shard nor for a change of the placement table;
     /// 3. that no replica in the cluster still waits to become a voter. This needs a report from every node.
@@ -171,7 +171,6 @@ async fn why_not_serving(replica: Arc<Replica>) -> Option<String> {
         Readiness::Unready(why) => why,
         Readiness::Undecided => try_quorum_read(&replica).await?,
     };
-    // `is_data_shard`: the replica is a data shard of a partitioned cluster, so say which shard it is.
     Some(if replica.is_data_shard { format!("shard {}: {why}", replica.id.0) } else { why })
 }
 

@@ -299,7 +299,6 @@ impl Security {
 pub(crate) fn of(admin: &Admin) -> Status {
     let mut status = status_without_data(admin);
     let (mut digest, mut fingerprint) = (DigestHash::default(), Fingerprint::default());
-    // `visit_and_sum_counters` calls the closure for each data replica, and returns the sum of the shards' counters.
     let counters = admin.replicas.visit_and_sum_counters(|shard| {
         let (shard_digest, shard_fingerprint) = shard.summary();
         (digest, fingerprint) = (digest.plus(shard_digest), fingerprint.plus(shard_fingerprint));
@@ -455,6 +454,7 @@ fn add_data(total: &mut Status, shard: &Shard, now: Time, wall: WallTime) {
     for node in shard.peers() {
         let id = node.to_string();
         let Some(peer) = total.peers.iter_mut().find(|peer| peer.node == id) else { continue };
+        // `fills_itself`: the peer has reported that it waits for a full copy.
         peer.filling |= shard.fills_itself(node);
         if let Some((writes, digest_at)) = shard.lag(node) {
             *peer.behind_writes.get_or_insert(0) += writes;

@@ -128,7 +128,7 @@ impl Cluster {
         join_all(self.peers().into_iter().map(clear)).await.into_iter().flatten().collect()
     }
 
-    /// Adds a member's records to `collected`, and returns how many it has dropped.
+    /// Adds a member's records to `collected`, and returns how many the member has dropped for lack of room.
     async fn collect_records(
         &self,
         peer: &Peer,

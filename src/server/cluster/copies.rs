@@ -4,7 +4,7 @@
 //! agree, since one of those writes has yet to arrive. All missing keys are equal, with or without a tombstone.
 //!
 //! Each replica reports an `Inspection`: the start of the value (its *preview*), the highest stamp and, from wire level
-//! 26, a fingerprint of the whole key.
+//! 26, a hash of the whole key (the field `fingerprint`).
 //!
 //! In strong mode a replica may apply the log a moment after the others. So differing copies are polled again for a
 //! while, and a replica that catches up does not count as differing.
@@ -43,7 +43,7 @@ pub(crate) enum Likeness {
     /// In strong mode: the copy still differs, but only because the key keeps changing. It has caught up with the
     /// newest copy of the first poll.
     Trailing,
-    /// The previews are equal but incomplete, and there is no fingerprint to compare the rest.
+    /// The previews are equal but incomplete, and there is no hash of the whole key to compare the rest.
     Unsure,
     /// The replica did not answer.
     Silent,
@@ -112,7 +112,7 @@ fn mark_trailing(first: &[KeyCopy], mut later: Vec<KeyCopy>) -> Vec<KeyCopy> {
     later
 }
 
-/// Compares two copies by their fingerprints, or without those by their previews and stamps.
+/// Compares two copies by their hashes of the whole key. If either has none, compares their previews and stamps.
 fn compare(one: &Inspection, other: &Inspection) -> Likeness {
     let same_if = |is_same| if is_same { Likeness::Same } else { Likeness::Differs };
     match (one.kind.as_str(), one.fingerprint.zip(other.fingerprint)) {

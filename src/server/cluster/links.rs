@@ -129,7 +129,7 @@ impl Cluster {
     /// When this handle may not set faults.
     pub async fn heal(&self) -> Result<Vec<Peer>, PeerError> {
         self.check_faults_allowed()?;
-        // Retry only after a fault was removed, because only then can a missed member become reachable.
+        // Retry only after a fault was removed, because only then can an unreached member become reachable.
         let mut deadline = Instant::now();
         loop {
             let mut unreached = Vec::new();

@@ -117,8 +117,8 @@ pub(crate) fn shard_config(
         (false, true) => Some(DISCOVERY_TIME),
         (false, false) => Some(Duration::ZERO),
     };
-    // The start-up wait: how long the node delays requests after its start, in case a peer reports that the cluster is
-    // in strong mode.
+    // `hesitates` is the start-up wait: how long the node delays requests after its start, in case a peer reports that
+    // the cluster is in strong mode.
     shard_config.hesitates = if config.discovery {
         Some(DISCOVERY_STARTUP_WAIT)
     } else {

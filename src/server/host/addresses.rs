@@ -50,8 +50,8 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Sends the members' addresses to the newly linked peer `new_peer`. If this node is one of the `ANNOUNCERS`, it also
-    /// sends that peer's addresses to the members.
+    /// Sends the members' addresses to `new_peer`, which has just linked. If this node is one of the `ANNOUNCERS`, it
+    /// also sends that peer's addresses to the members.
     pub(crate) fn introduce(&self, host: &Arc<Host>, net: &Net, new_peer: NodeId) {
         let peers = net.peer_addresses();
         let is_ipv6 = peers
@@ -132,7 +132,7 @@ impl Addresses {
     }
 }
 
-/// Advertises the current addresses of the host name `host_name` (`--advertise`) to all peers, until the node closes.
+/// Advertises the current addresses of `host_name` (`--advertise`) to all peers, until the node closes.
 pub(crate) async fn keep_advertising(weak_host: Weak<Host>, host_name: String, port: u16) {
     let running_host = || weak_host.upgrade().filter(|host| !host.is_closed());
     let resolve = || Some(running_host()?.net.get()?.resolve(&host_name, port));

@@ -102,6 +102,8 @@ impl Host {
         let Some((Response::Cluster(result), Timing { caller, callee })) = response else {
             return TimedResult::failed(PeerError::Unreachable);
         };
+        // The time that the caller waited, minus the time that the callee worked, was spent on the network. Take the
+        // one-way share of it off each end of the caller's interval.
         let duration_of = |(start, end): (Duration, Duration)| end.saturating_sub(start);
         let transit = one_way_delay(
             duration_of(caller).saturating_sub(duration_of(callee)),

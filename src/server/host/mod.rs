@@ -69,7 +69,7 @@ pub(crate) struct Host {
     pub(crate) overlay: Overlay,
     /// The wire levels that this node speaks.
     pub(crate) levels: Levels,
-    /// The instant that the node's clock counts from. It is unrelated to the epochs of mode switches.
+    /// The instant that the node's clock counts from.
     pub(crate) clock_zero: Instant,
     /// The links. Set once the socket is bound. Messages sent before that are dropped; gossip rounds repair that.
     pub(crate) net: OnceLock<Net>,

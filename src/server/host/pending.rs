@@ -30,7 +30,7 @@ pub(crate) struct Pending {
     handlers: RwLock<Vec<HandlerEntry>>,
 }
 
-/// One place in the list of handlers. It outlives its `Answers`, so that the next handler in this place continues the
+/// One entry in the list of handlers. It outlives its `Answers`, so that the next handler at this index continues the
 /// count of issued tokens.
 #[derive(Debug)]
 struct HandlerEntry {

@@ -35,7 +35,8 @@ pub(super) fn describe_key(replica: &Replica, key: &[u8], field: Option<&[u8]>) 
     let winner = provenance.winner.map(|winner| Version::of(shard, winner.stamp));
     let losers = provenance.losers.iter().take(CONFLICTS_MAX);
     let losers = losers.map(|loser| Version::of(shard, loser.stamp)).collect();
-    // Members below wire level 26 do not know the `key_hash` field.
+    // `Inspection::fingerprint` is a hash of this one key, the same that `WATCH` uses. Members below wire level 26 do
+    // not know that field.
     let key_hash =
         (shard.wire_level() >= LEVEL_26).then(|| shard.reader().version(key, moment.wall).0);
     drop(guard);

@@ -123,8 +123,8 @@ pub(super) struct Phase {
     value_bytes: usize,
     /// How long each answered read took.
     pub(super) read_latencies: Mutex<Vec<Duration>>,
-    /// How many copies on peers a write waits for. This setting is part of the plan's `variation`, its optional
-    /// overrides, so it is `Some` exactly if the plan has those.
+    /// How many copies on peers a write waits for. It is `Some` exactly if the plan has a `variation`, its optional
+    /// overrides, because this setting is one of them.
     required_copies: Option<usize>,
     /// The planned steps, until `run` takes them.
     steps: Mutex<Option<Vec<Step>>>,
@@ -178,8 +178,8 @@ impl Phase {
     /// Issues each step at its planned time, counted from `start` on the node's clock, without waiting for earlier
     /// replies.
     ///
-    /// `in_flight_guard` counts this call itself as in flight, so that the session's cleanup waits until all steps are issued.
-    /// Each step is added to the same counter, `in_flight_guard.0`, until it finishes.
+    /// `in_flight_guard` counts this call itself as in flight, so that the session's cleanup waits until all steps are
+    /// issued. Each step is added to the guard's counter too, until the step finishes.
     pub(super) async fn run(
         self: Arc<Self>,
         admin: Arc<Admin>,
@@ -225,6 +225,7 @@ impl Phase {
 
     /// Issues a write. It is recorded as acknowledged only if it succeeds and gets the required copies.
     async fn write(&self, admin: &Admin, step: Step) {
+        // `step.write` is the write's number in the plan, and `step.key` the number of its probe key.
         let (key, value) =
             (self.keys.name(step.key), value_of_write(self.seed, step.write, self.value_bytes));
         self.records.lock().issued.push((step.write, admin.host.uptime()));
@@ -244,7 +245,8 @@ impl Phase {
         }
     }
 
-    /// Issues a read, and records whether it missed the write that it looks for. A failed read is not recorded.
+    /// Issues a read, and records whether it missed the write that it looks for, whose number is `step.write`. A failed
+    /// read is not recorded.
     async fn read(&self, admin: &Admin, step: Step) {
         let (key, began) = (self.keys.name(step.key), admin.host.uptime());
         let get = Operation::Text(Text::Get(Argument(&key)));
@@ -294,8 +296,8 @@ impl Phase {
             let encoded = rmp_serde::to_vec(&in_shard.map(|(stamp, _)| stamp).collect::<Vec<_>>());
             XxHash3_64::oneshot(&encoded.expect("stamps can be encoded"))
         };
-        // `is_data_shard` means a data replica of a partitioned cluster. Those get one hash each in `shards`. The single
-        // replica of an unpartitioned cluster gets its hash in `state`.
+        // The data shards of a partitioned cluster get one hash each in `shards`. The single replica of an
+        // unpartitioned cluster gets its hash in `state`.
         let (data_shards, unpartitioned): (Vec<_>, _) =
             admin.requests.router.serving().into_iter().partition(|it| it.is_data_shard);
         Progress {
@@ -316,8 +318,8 @@ impl Phase {
             ShardRecords { shard: replica.id, summary, arrivals }
         };
         let replicas = admin.requests.router.serving().into_iter();
-        // The report needs a replica's records only if the cluster is partitioned (`is_data_shard`), or if the plan has a
-        // `variation` (`copies` is `Some`).
+        // The report needs a replica's records only if the cluster is partitioned, or if the plan has a `variation`,
+        // which sets `required_copies`.
         let shards = replicas
             .filter(|it| it.is_data_shard || self.required_copies.is_some())
             .map(shard_records)

@@ -83,8 +83,8 @@ struct Session {
     /// When the lease ends at this node. `None` once it has ended, after which it cannot be renewed.
     lease_ends_at: Mutex<Option<Instant>>,
     /// The last time at which the session may have been running: when this node got a command, or was suspended or cut
-    /// off and so could not tell. Cleanup waits until this is `LEASE` ago. `None` once the session is known to be over,
-    /// so that cleanup need not wait.
+    /// off and so could not tell. Cleanup waits until `LEASE` has passed since this time. `None` once the session is
+    /// known to be over, so that cleanup need not wait.
     last_active_at: Mutex<Option<Instant>>,
     /// How many of the session's commands and operations are running. Cleanup waits for zero.
     in_flight: Arc<AtomicUsize>,
@@ -337,9 +337,9 @@ impl Session {
         !runs_at_a_peer
     }
 
-    /// Sleeps for `time`, and then checks whether the session may be running without this node. That is so if it has
-    /// been inactive here for `SILENCE_TIME`, and this node was suspended or is cut off. The session is then marked as
-    /// active, which postpones the cleanup by another `LEASE`.
+    /// Sleeps for `time`, and then checks whether the session may be running without this node. It may if it has been
+    /// inactive here for `SILENCE_TIME`, and this node either was suspended or is cut off. In that case the session is
+    /// marked as active, which postpones the cleanup by another `LEASE`.
     async fn sleep_and_check_isolation(&self, probes: &Weak<Probes>, time: Duration) {
         let began = Instant::now();
         task::sleep(time).await;
@@ -398,8 +398,8 @@ impl Session {
         }
     }
 
-    /// Deletes the probe keys, restores the mode, and finally deletes the marker. `has_deleted_keys` lets a retry skip the
-    /// first step.
+    /// Deletes the probe keys, restores the mode, and finally deletes the marker. `has_deleted_keys` lets a retry skip
+    /// the first step.
     async fn undo_cluster_changes(
         &self,
         admin: &Admin,

@@ -68,7 +68,7 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    /// Creates a router that has no table yet. `requested_mode` is the mode that the node asks for with `--consistency`.
+    /// Creates a router that has no table yet. `requested_mode` is what the node asks for with `--consistency`.
     pub(crate) fn new(
         replicas: &Arc<Replicas>,
         template: Template,

@@ -115,7 +115,7 @@ impl Redis {
         self.known_listeners.sends_clients_away.store(should_send_away, Ordering::Relaxed);
     }
 
-    /// The result of the last [`Self::update_sends_clients_away`].
+    /// The result of the last `update_sends_clients_away`.
     pub(super) fn sends_clients_away(&self) -> bool {
         self.known_listeners.sends_clients_away.load(Ordering::Relaxed)
     }

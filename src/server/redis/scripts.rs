@@ -88,7 +88,7 @@ impl ScriptPool {
         }
     }
 
-    /// Drops the scripts that were cached up to the time `flushed_at`.
+    /// Drops the scripts that were cached up to `flushed_at`.
     fn drop_until(&mut self, flushed_at: CacheTime) {
         self.by_sha.retain(|_, entry| entry.cached > flushed_at);
         self.by_age.retain(|sha| self.by_sha.contains_key(sha));
@@ -235,6 +235,7 @@ impl Scripts {
         let mut missing_before = usize::MAX;
         let fetch = async {
             let _permit = self.lookups.acquire().await;
+            // Continue while some scripts are missing, but fewer than before the last request.
             while let request = self.request_for_missing(shas)
                 && (1..missing_before).contains(&request.wanted.len())
             {

@@ -119,8 +119,8 @@ pub(in crate::server) struct Convergence {
 }
 
 impl Convergence {
-    /// Creates a replica's state. `holds_user_keys` is false for the control shard, whose writes are not sampled. A replica
-    /// that does not sample still answers its peers' arrival requests.
+    /// Creates a replica's state. `holds_user_keys` is false for the control shard, whose writes are not sampled. A
+    /// replica that does not sample still answers its peers' arrival requests.
     pub(in crate::server) fn new(host: &Host, sampler: &Sampler, holds_user_keys: bool) -> Self {
         Self {
             due_at: AtomicU64::new(if sampler.is_on && holds_user_keys { 0 } else { u64::MAX }),
@@ -185,9 +185,9 @@ impl Replica {
         }
     }
 
-    /// In a partitioned cluster, the node `sender` has sent this replica a batch of its clients' requests. If a sample
-    /// is due, records the batch's first write as pending. The write counts as issued when `sender` sent the batch, an
-    /// estimated half round trip ago.
+    /// In a partitioned cluster, the node `sender` has routed a batch of its clients' requests to this replica. If a
+    /// sample is due, records the batch's first write as pending. The write counts as issued when `sender` sent the
+    /// batch, an estimated half round trip ago.
     pub(super) fn sample_batch(&self, shard: &Shard, now: Time, sender: NodeId, batch: &Batch) {
         if self.is_sample_due(now)
             && let Some(call_index) = batch.calls.iter().position(|it| it.kind == CallKind::Write)
@@ -209,7 +209,7 @@ impl Replica {
         for Outgoing { to: sender, message } in outgoing {
             let (batch, replies) = match message {
                 Routed::Replies { batch, replies } => (*batch, replies),
-                // This replica has declined the batch, and the router will try another one. So forget the batch's
+                // This replica has declined the batch, and the sender will try another replica. So forget the batch's
                 // pending write.
                 Routed::Declined { batch, .. } => {
                     samples.lock().drop_routed(*sender, |it| it == *batch);

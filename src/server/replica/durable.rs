@@ -203,7 +203,7 @@ impl Durable {
                 self.space_advice()
             )),
             // The journal lacks records, because it has discarded some or has salvaged a damaged file. It resumes once
-            // a snapshot has been written. `is_short_of_space` means short of disk space.
+            // a snapshot has been written.
             State::CatchingUp => Some(match &*self.snapshot_error.lock() {
                 None => "the data directory is being brought up to date, try again soon".to_owned(),
                 Some(why) if self.is_short_of_space() => format!(

@@ -37,8 +37,8 @@ impl Replica {
             _ => Disk::Writable,
         };
         shard.run_strong(now, StrongInput::Disk(disk), output);
-        // `data_shard` has the agent of a partitioned cluster's data shard. Without it, this is the node's home replica,
-        // which tells the network layer the cluster's wire level and whether the node has data.
+        // A replica that is not a data shard of a partitioned cluster is the node's home replica. That one tells the
+        // network layer the cluster's wire level and whether the node has data.
         if let Some(data_shard) = data_shard {
             self.serves_directly.store(data_shard.serves_directly(shard), Ordering::Release);
         } else {

@@ -96,8 +96,7 @@ impl Replica {
     #[inline]
     fn batch_guard<'a>(&'a self, guarded: MutexGuard<'a, Guarded>, now: Time) -> ShardGuard<'a> {
         let mut guard = ShardGuard::without_flush(self, guarded, now);
-        // `is_data_shard` means a data shard of a partitioned cluster. Its inbox may contain routed requests, which this
-        // batch must not overtake.
+        // A data shard's inbox may contain routed requests, which this batch must not overtake.
         if self.is_data_shard {
             self.handle_queued(&mut guard.guarded);
         }
@@ -273,8 +272,8 @@ impl<'a> ShardGuard<'a> {
         self.replica.is_short_of_space()
     }
 
-    /// Whether the replica serves requests. In a partitioned cluster, a data shard's replica (`data_shard`) does not while
-    /// it is moving or catching up.
+    /// Whether the replica serves requests. In a partitioned cluster, a data shard's replica does not while it is
+    /// moving or catching up.
     pub(crate) fn is_serving(&self) -> bool {
         self.guarded.data_shard.as_ref().is_none_or(|data_shard| {
             data_shard.is_serving() && self.shard().replica_state().is_current()

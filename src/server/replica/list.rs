@@ -2,7 +2,8 @@
 //!
 //! Every node has a *home* replica, whose roster lists the members. In an unpartitioned cluster it is the only shard,
 //! so the list of *data* replicas, which hold user keys, has that one entry. In a partitioned cluster the home replica
-//! is the control shard, and the data replicas are called *placed*, because the placement table assigns them.
+//! is the control shard, and the data replicas are those of the *data shards* that the placement table assigns to the
+//! node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,7 +78,7 @@ impl Replicas {
         self.data.iter().filter_map(|entry| entry.read().clone()).collect()
     }
 
-    /// Returns all replicas but the home replica.
+    /// Returns the replicas of a partitioned cluster's data shards. An unpartitioned node has none.
     pub(crate) fn all_but_home(&self) -> Vec<Arc<Replica>> {
         self.data().into_iter().filter(|replica| replica.is_data_shard).collect()
     }

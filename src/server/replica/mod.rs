@@ -1,8 +1,8 @@
 //! A replica: one node's copy of one shard, with its lock, journal and timer. `list` has all replicas of a node.
 //!
 //! There are two kinds of replica. Every node has one *home* replica: the only shard, or in a partitioned cluster the
-//! control shard. A partitioned node also has replicas of *data shards*. The code calls those *placed*, because the
-//! placement table assigns them to nodes.
+//! control shard. A partitioned node also has replicas of *data shards*, which the placement table assigns to nodes
+//! (see the module `placed`).
 //!
 //! To *flush* a replica is to carry out its shard's output: append the records to the journal, send the messages and
 //! deliver the replies.

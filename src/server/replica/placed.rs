@@ -1,5 +1,5 @@
-//! Drives the `ReplicaAgent` of a data shard's replica in a partitioned cluster. The code calls such a replica
-//! *placed*, because the placement table decides which nodes have one.
+//! Drives the `ReplicaAgent` of a data shard's replica in a partitioned cluster. The placement table decides which
+//! nodes have such a replica.
 //!
 //! The agent executes the batches of requests that nodes route to the replica, and carries out the replica's moves. It
 //! has no I/O, so this file calls it under the shard's lock and sends its messages.
@@ -98,8 +98,7 @@ impl Replica {
         };
         guarded.output.comes_back = false;
         // A deleted replica's shard must not write or send anything more, so discard its output and the outcomes of its
-        // queued tasks (`completed_outcomes`). The agent's messages still go out, except for those that confirm a durable copy
-        // (`needs_sync`).
+        // queued tasks. The agent's messages still go out, except for those that confirm a durable copy (`needs_sync`).
         if guarded.data_shard.as_ref().is_some_and(|data_shard| data_shard.is_deleted) {
             guarded.output.clear();
             guarded.shard.completed_outcomes().clear();

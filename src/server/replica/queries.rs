@@ -116,8 +116,8 @@ impl Replica {
         self.await_outcome(outcome, position, Some(mailbox)).await
     }
 
-    /// Returns a task's outcome once the journal is durable up to `position`. `immediate_outcome` is the outcome if the shard has
-    /// returned it at once. Otherwise this waits for it at `mailbox`.
+    /// Returns a task's outcome once the journal is durable up to `position`. Without an `immediate_outcome` from the
+    /// shard, this waits for the outcome at `mailbox`.
     pub(crate) async fn await_outcome(
         &self,
         immediate_outcome: Option<Outcome>,
@@ -228,7 +228,6 @@ impl Replica {
         let mut answers = BTreeMap::new();
         while answers.len() < peers.len() && holder_count < enough {
             let Some(reply) = mailbox.receive(until).await else { break };
-            // `has_write` says whether the peer holds the write.
             if let Reply::Answer { peer, covers: has_write, .. } = reply {
                 answers.entry(peer).or_insert((has_write, sent_at.elapsed()));
                 holder_count += usize::from(has_write);

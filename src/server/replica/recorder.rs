@@ -146,8 +146,8 @@ impl Recording {
         }
     }
 
-    /// Adds a note if the replica's position has changed. At a voter, the note has the log slots after those that were
-    /// committed at the previous position.
+    /// Adds a note if the replica's position has changed. At a voter, the note also lists the latest log slots, except
+    /// those that were already committed at the previous position.
     fn record_position(&mut self, now: Time, shard: &Shard) {
         let position = Position::of(shard);
         if self.position.as_ref() != Some(&position) {

@@ -135,8 +135,7 @@ pub(super) async fn run_transfers(replica: Weak<Replica>) {
         if replica.inbox.has_stalled_input(&mut enqueued_before) {
             host.send_packets(host.transfers.report_busy(host.now()));
         }
-        // `is_data_shard` marks a data shard of a partitioned cluster. Only the home replica lacks it, so this runs once
-        // per node.
+        // Only the home replica is not a data shard, so this runs once per node.
         if !replica.is_data_shard
             && let Some(net) = host.net.get()
         {

@@ -83,7 +83,7 @@ impl Submitted {
 }
 
 impl<'a> Batch<'a> {
-    /// Starts a batch. `event_loop` is the event loop that runs it, if any.
+    /// Starts a batch. `event_loop` is the Redis event loop that runs it, if any.
     ///
     /// On an event loop, a task fails with `Busy` if another thread has the lock. Any other batch waits for the lock.
     ///
@@ -137,7 +137,7 @@ impl<'a> Batch<'a> {
         *self.is_disk_behind.get_or_insert_with(|| self.requests.home.is_disk_behind())
     }
 
-    /// Submits a task. `new_token` is called to get a token if the outcome may come later.
+    /// Submits a task. `new_token` is called only if the outcome may come later.
     #[inline]
     pub(crate) fn submit(
         &mut self,
@@ -215,9 +215,8 @@ impl<'a> Batch<'a> {
     }
 
     /// Locks a replica, and returns whether a write may be executed there directly. That is always so in an
-    /// unpartitioned cluster, which has no routes. A replica of a partitioned cluster (`is_data_shard`) must still serve
-    /// directly, accept writes and have enough disk space. Otherwise the write is routed, so that another replica can
-    /// take it.
+    /// unpartitioned cluster, which has no routes. A data shard of a partitioned cluster must still serve directly,
+    /// accept writes and have enough disk space. Otherwise the write is routed, so that another replica can take it.
     #[inline]
     fn lock_for_direct_write(&mut self, local: BatchReplica<'a>) -> Result<bool, Busy> {
         let guard = self.locks.lock_for_brief_work(local).ok_or(Busy)?;

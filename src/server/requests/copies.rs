@@ -73,9 +73,9 @@ impl Backoff {
 }
 
 impl Requests {
-    /// Waits until each write has `wanted_copies` copies in addition to the first, or until `deadline`. Returns the lowest
-    /// number of additional copies. If `writes` is empty, every live replica counts as a copy, and the result is that
-    /// of the shard with the fewest.
+    /// Waits until each write has `wanted_copies` in addition to the first copy, or until `deadline`. Returns the
+    /// lowest number of additional copies. If `writes` is empty, every live replica counts as a copy, and the result is
+    /// that of the shard with the fewest.
     pub(crate) async fn wait_copies(
         &self,
         writes: &[Written],
@@ -195,8 +195,8 @@ impl Requests {
         deadline: Option<Instant>,
     ) -> usize {
         let (mut backoff, mut extra_copies) = (Backoff::until(deadline), 0);
-        // The survey stops at `enough` copies, including the first. With a `wanted_copies` of 0 the caller wants to know how
-        // many copies there are, so the survey must not stop early.
+        // The survey stops at `enough` copies, including the first. If `wanted_copies` is 0, the caller wants to know
+        // how many copies there are, so the survey must not stop early.
         let enough = if wanted_copies == 0 { usize::MAX } else { wanted_copies.saturating_add(1) };
         loop {
             let copies = match self.answering_replica(shard).filter(|_| wanted_copies > 0) {

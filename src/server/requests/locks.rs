@@ -181,8 +181,8 @@ impl<'a> Locks<'a> {
     /// Locks a replica. Returns `None` if an event loop would have to wait; the loop is then woken when the lock is
     /// free.
     ///
-    /// Other batches may have left output at this replica, and their replies wait for its flush. So that output is
-    /// flushed first, unless the caller's work `is_brief`.
+    /// Other batches may have left output at this replica, and their replies wait for its flush. Unless the caller's
+    /// work `is_brief`, their output is therefore flushed first.
     #[inline]
     pub(super) fn lock(
         &mut self,
@@ -207,8 +207,8 @@ impl<'a> Locks<'a> {
         let Replica { turns, host, .. } = local.replica;
         while !self.holds_lock_of(local) {
             if !turns.is_reserved_for_writers(host) {
-                // Do not flush the other batches' output yet. The last line does that, once this read is sure to keep
-                // the lock.
+                // Do not flush the other batches' output yet. The `lock_as` at the end of this function flushes it,
+                // once this read is sure to keep the lock.
                 let is_brief = true;
                 self.lock_as(self.event_loop, local, is_brief, Purpose::Read)?;
                 // The lock may have been reserved for writers while this thread waited.
@@ -317,7 +317,7 @@ impl<'a> Locks<'a> {
         if self.locked_since.take().is_none() {
             return self.wait_position;
         }
-        // An event loop sends held-back pushes when they are due, so the shard may batch them for it.
+        // An event loop sends delayed pushes when they are due, so for an event loop the shard may delay its pushes.
         let may_delay_pushes = self.event_loop.is_some();
         if let Some((local, guard)) = self.take_guard() {
             let has_unflushed = local.state.unflushed.get().is_some();
@@ -370,8 +370,8 @@ fn lock_contended<'a>(
     local.replica.try_lock_for_batch(now)
 }
 
-/// Retries the lock after each pause of `BACKOFF_MICROS`, and then sleeps on it (`lock_for_batch`). A writer passes `turns`, to
-/// be counted as waiting.
+/// Retries the lock after each pause of `BACKOFF_MICROS`, and then sleeps on it (`lock_for_batch`). A writer passes
+/// `turns`, to be counted as waiting.
 fn lock_with_backoff<'a>(replica: &'a Replica, now: Time, turns: Option<&Turns>) -> ShardGuard<'a> {
     let try_after = |pause| {
         let until = Instant::now() + Duration::from_micros(pause);

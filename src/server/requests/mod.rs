@@ -46,11 +46,11 @@ pub(crate) struct Client {
     pub(crate) id: u64,
     /// Whether a read in strong mode may be served from a replica's local data.
     pub(crate) accepts_stale: bool,
-    /// Whether the tasks that the client's connection has started together began with a write. Its reads must then keep
-    /// their order among those writes.
+    /// Whether the client's run, the tasks that its connection has started together, began with a write. The run's
+    /// reads must then keep their order among its writes.
     pub(crate) run_began_with_write: bool,
-    /// Whether its command runs in constant time, regardless of the size of the data. Before a longer one, the output
-    /// of other batches is flushed, so that it does not wait.
+    /// Whether the client's command runs in constant time, regardless of the size of the data. Before a longer command,
+    /// the output of other batches is flushed, so that their replies do not wait for that command.
     pub(crate) is_brief: bool,
 }
 

@@ -173,8 +173,8 @@ pub struct Inspection {
     pub winner: Option<Version>,
     /// Versions that lost a conflict at this member, the latest first.
     pub losers: Vec<Version>,
-    /// A hash of the writes that make up the whole key and its TTL. It is sent from wire level 26, because older peers
-    /// refuse the field.
+    /// A hash of the writes that make up this whole key and its TTL, not the replica's fingerprint. It is sent from
+    /// wire level 26, because older peers refuse the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fingerprint: Option<u64>,
 }
@@ -225,7 +225,7 @@ pub(crate) struct Conflict {
     pub(crate) key: String,
     pub(crate) winner: Version,
     pub(crate) loser: Version,
-    /// The name of the member that noticed it.
+    /// The name of the member that noticed the conflict (not a time).
     pub(crate) seen_at: String,
     pub(crate) age: Duration,
 }
@@ -235,6 +235,8 @@ pub(crate) struct Conflict {
 /// In a partitioned cluster the vector, summary, mode and voters belong to each shard, not to the member, so see
 /// `replicas` instead. `has_quorum` then says whether the member has a majority in the control shard, and so can change
 /// the placement.
+///
+/// This is unrelated to the snapshots on disk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
     /// The time since the member started, by its monotonic clock.

@@ -91,11 +91,11 @@ pub(crate) enum Sampling {
     Arrived { id: u64, waited: Duration, ago: Duration },
 }
 
-/// Estimates the one-way delay of a link, given that a request and its response together `transit_time` this long.
+/// Estimates the one-way delay of a link, from the `transit_time` of a request and its response together.
 ///
-/// The delay is half of that, as in NTP (RFC 5905, section 8), but at most half of the link's usual `round_trip`. Any
-/// excess was spent in a queue or during an outage. Callers subtract the delay from a measured time, so counting the
-/// excess would make a write look faster than it was.
+/// The delay is half of the transit time, as in NTP (RFC 5905, section 8), but at most half of the link's usual
+/// `round_trip`. Any excess was spent in a queue or during an outage. Callers subtract the delay from a measured time,
+/// so counting the excess would make a write look faster than it was.
 pub(crate) fn one_way_delay(transit_time: Duration, round_trip: Option<Duration>) -> Duration {
     transit_time.min(round_trip.unwrap_or(transit_time)) / 2
 }

@@ -65,7 +65,7 @@ pub(crate) enum Command {
     Open(SessionTerms),
     /// Only renews the lease.
     Renew,
-    /// Switches the cluster to the other mode than the one in [`SessionTerms::restore`].
+    /// Switches the cluster away from its original mode, which [`SessionTerms::restore`] records.
     Switch,
     /// Tells the node not to switch back when the session ends, because someone else has switched the mode meanwhile.
     KeepMode,
@@ -173,7 +173,7 @@ pub(crate) struct SessionTerms {
     pub(crate) coordinator: NodeId,
     /// The number of probe keys.
     pub(crate) keys: usize,
-    /// The original mode and its epoch, if the session switches the mode.
+    /// The original mode and its epoch, if the session switches the mode. The end of the session restores this mode.
     pub(crate) restore: Option<(Mode, u32)>,
     /// The members that a switch to strong mode leaves out if they are still down. Needs wire level 22.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -81,7 +81,7 @@ impl Leases {
         }
     }
 
-    /// Renews a lease and applies `use_lease` to it. Returns `None` if there is no such lease.
+    /// Renews a lease and calls `use_lease` on it. Returns `None` if there is no such lease.
     fn renew<T>(&self, id: u64, use_lease: impl FnOnce(&mut Lease) -> T) -> Option<T> {
         self.0.lock().get_mut(&id).map(|lease| {
             lease.renewed_at = Instant::now();

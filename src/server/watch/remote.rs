@@ -1,8 +1,8 @@
 //! Polls a *feed*, a watch's source of events, at a peer, for the shards that this node does not hold.
 //!
 //! From wire level 25 the peer keeps the feed under a lease, and drops it if this node stops asking. It sends each
-//! batch of events in pieces, which an `PieceAssembler` reassembles. A peer of level 24, which is release 0.5.0, has an older
-//! request that serves only plain watches of database 0.
+//! batch of events in pieces, which a `PieceAssembler` reassembles. A peer of level 24, which is release 0.5.0, has an
+//! older request that serves only plain watches of database 0.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -53,7 +53,7 @@ fn survivors<'a>(
 ) -> (Vec<&'a WriteCommand<'a>>, Vec<&'a WriteCommand<'a>>) {
     let is_orphan = |command: &WriteCommand<'_>| history.orphans.contains(&command.write.stamp);
     // Suppose that a writer past the backlog made the write W1, and overwrote it with W2, which later became an orphan.
-    // W1 had no cell left for the other replicas to receive, so it counts as set aside too.
+    // W1 had no cell left for the other replicas to receive, so W1 counts as set aside too.
     let is_set_aside = |command: &WriteCommand<'_>| {
         is_orphan(command)
             || command.write.is_past_backlog
@@ -104,8 +104,9 @@ fn is_within_bounds(
     let items: Vec<_> = shown.value.split(' ').collect();
     match (shown.key_type, shown.value.parse::<i64>()) {
         (None, _) => certain.is_empty(),
-        // A counter is a base plus increments. The base is the value of a `SET` that possibly survived, or 0 if none
-        // certainly did. The increments sum to at least the certain ones, and at most the possible ones.
+        // A counter is a base plus increments. The base is the value of a `SET` that possibly survived. It may also be
+        // 0, if no `SET` certainly survived. The increments sum to at least the certain ones, and at most the possible
+        // ones.
         (Some(Type::String), Ok(number)) => {
             let set_commands = possible.iter().filter(|it| matches!(it.action, Action::Set(_)));
             let may_lack_base = !certain.iter().any(|it| matches!(it.action, Action::Set(_)));

@@ -13,7 +13,6 @@ pub(super) enum Type {
     Hash,
     Set,
     List,
-    /// A sorted set.
     SortedSet,
 }
 

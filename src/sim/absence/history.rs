@@ -92,8 +92,8 @@ impl KeyHistory {
         !self.has_forgotten_state && self.orphans.is_empty()
     }
 
-    /// Returns the writes that a replica has seen. `has_dot` says whether the replica has a dot. One dot of a write is
-    /// enough, because newer writes may have replaced its other cells before they were sent.
+    /// Returns the writes that a replica has seen, given which dots it has. One dot of a write is enough, because newer
+    /// writes may have replaced the write's other cells before they were sent.
     pub(super) fn seen_writes(&self, has_dot: impl Fn(Dot) -> bool) -> BTreeSet<usize> {
         self.writes_where(|write| write.dots.iter().any(|dot| has_dot(*dot)))
     }
@@ -307,7 +307,7 @@ impl KeyHistory {
 }
 
 impl Write {
-    /// Whether the write removes anything, so that it leaves a tombstone.
+    /// Whether the write removes anything.
     pub(super) fn leaves_tombstone(&self) -> bool {
         self.effects.iter().any(Effect::is_delete)
     }

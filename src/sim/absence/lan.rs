@@ -1,9 +1,9 @@
 //! A simulated cluster that is driven one command at a time, with checks after every *step*: one event that one node
 //! handles.
 //!
-//! Each node is at a numbered *place*, and reaches only the nodes at the same place. The *servers* stay at the place
-//! called the *office*. The *laptops* leave it and return. A *run* is a sequence of commands, moves between places,
-//! restarts and mode switches.
+//! Each node is at a numbered *location*, and reaches only the nodes at the same location. The *servers* stay at the
+//! location called the *office*. The *laptops* leave it and return. A *run* is a sequence of commands, moves between
+//! locations, restarts and mode switches.
 //!
 //! Three checkers observe the steps: `Oracle`, `Losses` and `Progress`. A failed check is called a *fault*.
 
@@ -57,7 +57,7 @@ pub(super) const PURGE_WAIT: Duration = Duration::from_secs(100);
 /// Nodes 0 to 2 are servers, which stay in the office. The others are laptops.
 pub(super) const SERVERS: usize = 3;
 pub(super) const OFFICE: u8 = 0;
-/// The first place other than the office. Any greater number is a place too.
+/// The first location other than the office. Any greater number is a location too.
 pub(super) const HOME: u8 = 1;
 
 /// A key that is written once, at the start, and that every node must have from then on. A node that lacks it shows
@@ -118,12 +118,12 @@ impl Default for Conditions {
     }
 }
 
-/// The whole cluster, at all places, and its checkers. Virtual time stops at the first failed check, which the oracle
-/// stores. It also stops when the two halves of a split cluster meet; see `is_split`.
+/// The whole cluster, at all locations, and its checkers. Virtual time stops at the first failed check, which the
+/// oracle stores. It also stops when the two halves of a split cluster meet; see `is_split`.
 pub(super) struct CheckedLan {
     pub(super) world: World,
     conditions: Conditions,
-    /// The place of each node.
+    /// The location of each node.
     pub(super) locations: Vec<u8>,
     /// Checks replies and data against the merge rules. It also stores the trace, and the first failure of any checker.
     pub(super) oracle: Oracle,
@@ -295,8 +295,8 @@ impl CheckedLan {
             oracle.observe_writes(world, node, frames_before);
             losses.observe_origins(world, node);
         }
-        // A pending request may be served by a node that its client's node can reach. The oracle checks the reply
-        // against the states that such nodes had meanwhile, so record which writes this node has seen by now.
+        // Any node that a client's node can reach may serve that client's pending request. The oracle checks the reply
+        // against every state that those nodes had meanwhile, so record which writes this node has seen by now.
         oracle.observe_views(world, node, |client_node| locations[client_node] == locations[node]);
         self.observe_events(node);
         self.observe_replies();
@@ -308,8 +308,8 @@ impl CheckedLan {
 
     /// Passes the events of the last step, which `node` took, to the checkers.
     ///
-    /// `observe_forgetting_and_orphans` records, for every key, whether a replica has forgotten part of it or has orphans of it. A
-    /// resync, a collection or a purge can change that, so it is called at those events.
+    /// A resync, a collection or a purge can make a replica forget part of a key, or set writes aside as orphans. At
+    /// those events the oracle therefore looks for both.
     fn observe_events(&mut self, node: usize) {
         let Self { world, oracle, losses, verdict, .. } = self;
         for event in &world.output().events {
@@ -402,7 +402,7 @@ impl CheckedLan {
         self.act(Act::Restart(node));
     }
 
-    /// Moves nodes to a place. Only nodes at the same place reach each other.
+    /// Moves nodes to a location. Only nodes at the same location reach each other.
     pub(super) fn move_to(&mut self, nodes: &[usize], location: u8) {
         self.trace(&format!("{nodes:?} go to place {location}"));
         // Record what the replicas have forgotten or set aside as orphans, before the move changes who reaches whom.
@@ -424,7 +424,7 @@ impl CheckedLan {
         }
     }
 
-    /// Makes `node` retire all members that are at another place.
+    /// Makes `node` retire all members that are at another location.
     pub(super) fn retire_others(&mut self, node: usize) {
         self.has_warned_of_split |= self.world.shard(node).and_then(Shard::split_warning).is_some();
         for member in 0..self.locations.len() {
@@ -663,6 +663,7 @@ impl CheckedLan {
         if let Err((key, what)) = self.losses.check(&self.world) {
             self.oracle.fail_with_loss(&self.world, &key, &what);
         }
+        // A replica quarantines a peer that has violated the protocol.
         let with_quarantine =
             self.world.data_replicas().find(|(.., it)| it.counters().quarantined > 0);
         if let Some((node, ..)) = with_quarantine {

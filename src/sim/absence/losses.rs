@@ -38,8 +38,8 @@ pub(super) struct Losses {
     node_of_origin: BTreeMap<Origin, usize>,
     /// The keys on which a node has reported a conflict.
     pub(super) conflicted_keys: BTreeSet<String>,
-    /// Whether a replica may have forgotten a delete or an expiry. Set when one collects tombstones or purges keys, if
-    /// this run allows that before all absent members have them.
+    /// Whether a replica may have forgotten a delete or an expiry. Set when a replica collects tombstones or purges
+    /// keys, in a run that lets replicas do so before all absent members have the deletes.
     pub(super) may_have_forgotten_state: bool,
     /// All expiry times that commands have set on each key, in milliseconds. Each is a range, because a relative TTL
     /// starts at an unknown time between the request and its reply.

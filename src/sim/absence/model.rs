@@ -27,8 +27,8 @@ struct EffectOrder(Stamp, usize);
 #[derive(Clone, Debug)]
 pub(super) struct Effect {
     order: EffectOrder,
-    /// If the writer knew that the key had expired, a time at or after that expiry, and otherwise 0. A
-    /// `Change::Recreate` for an expiry up to this time does not discard the effect.
+    /// The time up to which the writer knew of the key's expiries: a time at or after the latest expiry that it knew
+    /// of, or 0 if it knew of none. A `Change::Recreate` for an expiry up to this time does not discard the effect.
     expired_until: WallTime,
     change: Change,
 }
@@ -37,11 +37,11 @@ pub(super) struct Effect {
 enum Change {
     /// Writes or clears a part. The higher stamp wins.
     Assign(Part, Option<String>),
-    /// The sum of one writer's increments, of which the first had the order `first_order`. A `SET` or `DEL` that is ordered
-    /// after that first increment discards the whole sum.
+    /// The total of one writer's increments, of which the first had `first_order`. A `SET` or `DEL` that is ordered
+    /// after that first increment discards the whole total.
     Count { first_order: EffectOrder, total: i64 },
-    /// Removes a set member or list element. The `EffectOrder` is that of the add that the writer had seen. If the same part
-    /// was added again later, that add survives.
+    /// Removes a set member or list element. The `EffectOrder` is that of the add that the writer had seen. If the same
+    /// part was added again later, the later add survives.
     Retract(Part, EffectOrder),
     /// Marks the first write after the key expired at this time. It discards the earlier effects whose writers did not
     /// know of that expiry, which are the key's old content.
@@ -72,7 +72,7 @@ pub(super) struct Request<'a> {
     /// The effects that the replica has seen.
     pub(super) seen_effects: Vec<&'a Effect>,
     pub(super) ranks: &'a Ranks,
-    /// Higher than the stamps of all effects in `seen_effects`.
+    /// Higher than the stamps of all `seen_effects`.
     pub(super) stamp: Stamp,
     pub(super) wall: WallTime,
 }
@@ -97,8 +97,8 @@ impl Request<'_> {
             match value.expiry() {
                 Some(deadline) if deadline <= self.wall => {
                     // The key has expired, and its old content must never reappear. `Recreate` discards only parts
-                    // whose `expired_until` is below its time. That time is normally the deadline, but must be raised
-                    // if any part has an `expired_until` at or after the deadline.
+                    // whose `expired_until` is below `recreate_time`. So that time is the deadline, raised if necessary
+                    // to just above every part's `expired_until`.
                     let recreate_time = value
                         .0
                         .values()
@@ -269,7 +269,7 @@ impl<'a> Value<'a> {
             }
         }
         parts.retain(|_, effect| {
-            // A sum of increments counts as written at its first increment.
+            // A total of increments counts as written at its first increment.
             let first_order = effect.count().map_or(effect.order, |(first_order, _)| first_order);
             let is_cleared = matches!(effect.change, Change::Assign(_, None));
             let is_replaced = Some(first_order) < last_whole_assignment;

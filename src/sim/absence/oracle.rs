@@ -97,12 +97,12 @@ struct PendingKeyCall {
 #[derive(Default)]
 struct JournaledWrite {
     dots: Vec<Dot>,
-    /// For a client's write: all dots that the step journaled after it, whether as cells or as additions to the version
-    /// vector.
+    /// Used if this is a client's write: all dots that the step journaled after it, whether as cells or as additions to
+    /// the version vector.
     dots_merged_later: VersionVector,
-    /// For a delete that a join has written: only the dots that the step journaled after it as cells, except
-    /// `replaced_dots`. A join journals the peer's whole vector, so `dots_merged_later` may also have dots that the
-    /// delete had seen.
+    /// Used if this is a delete that a join has written: only the dots that the step journaled after it as cells,
+    /// except `replaced_dots`. `dots_merged_later` does not suit such a delete, because a join journals the peer's
+    /// whole vector, including dots that the delete had seen.
     cells_merged_later: VersionVector,
     /// The dots that the write's cells had seen, and so replace.
     replaced_dots: Seen,
@@ -223,8 +223,7 @@ impl Oracle {
         }
     }
 
-    /// Adds a node's current view to each pending call that the node may serve. `reaches_client_node` says whether the node reaches
-    /// a given client's node.
+    /// Adds a node's current view to each pending call that the node may serve.
     pub(super) fn observe_views(
         &mut self,
         world: &World,
@@ -252,11 +251,11 @@ impl Oracle {
         }
     }
 
-    /// Adds the new writes that a step has appended to a node's journal, from frame `first_frame` on, to their keys'
+    /// Adds the new writes that a step has appended to a node's journal, from `first_frame` on, to their keys'
     /// histories.
     ///
-    /// One step may write and then merge other nodes' writes. The order of the journal tells which of those the writer
-    /// had not seen.
+    /// One step may write and then merge other nodes' writes. The order of the journal tells which of the merged writes
+    /// the writer had not seen.
     pub(super) fn observe_writes(&mut self, world: &World, node: usize, first_frame: usize) {
         let mut new_writes = BTreeMap::<_, JournaledWrite>::new();
         let (mut merged_dots, mut purged_keys) = (VersionVector::default(), BTreeSet::new());
@@ -265,7 +264,6 @@ impl Oracle {
                 if let Ok(Record::Purged(keys)) = &record {
                     purged_keys.extend(keys.iter().map(|(key, _)| key.clone()));
                 }
-                // `VectorDots` adds dots to the version vector.
                 if let Ok(Record::VectorDots(dots)) = &record {
                     new_writes.values_mut().for_each(|write| {
                         write.dots_merged_later.merge(&dots.without(&merged_dots))
@@ -281,7 +279,8 @@ impl Oracle {
                 let Some(history) = self.histories.get_mut(&key) else { continue };
                 if history.writes.iter().any(|write| write.dots.contains(&dot)) {
                     // The cell belongs to a known write. It came from a peer, or a join has journaled one of the
-                    // replica's own cells again.
+                    // replica's own cells again. For each new write found so far in this step, the cell counts as
+                    // merged later.
                     let not_replacing =
                         new_writes.values_mut().filter(|write| !write.replaced_dots.contains(dot));
                     not_replacing.for_each(|write| _ = write.cells_merged_later.insert(dot));
@@ -395,7 +394,7 @@ impl Oracle {
         let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
         let mut call = pending.call.clone();
         // A request whose outcome was unknown may run long after it was sent, when its key has expired. So if the write
-        // found the key empty, run the model at the log's clock instead of the time of sending.
+        // starts the key anew, run the model at the log's clock instead of the time of sending.
         if view.is_strong && starts_key_anew {
             call.wall = call.wall.max(shard.ledger().wall);
         }
@@ -491,7 +490,8 @@ impl Oracle {
         }
     }
 
-    /// Like `observe_forgetting_and_orphans` for one key. Fails the check if the key has an orphan that its history does not justify.
+    /// Like `observe_forgetting_and_orphans` for one key. Fails the check if the key has an orphan that its history
+    /// does not justify.
     fn observe_forgetting_and_orphans_of(&mut self, world: &World, key: &str) {
         for (node, shard) in replicas(world, key) {
             let Some(history) = self.histories.get_mut(key) else { return };

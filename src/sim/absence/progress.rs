@@ -1,14 +1,14 @@
 //! The liveness check: which requests must get a real answer, and which mode switches must finish.
 //!
-//! Each simulated node is at a numbered *place*, and reaches only the nodes at the same place. The servers stay at the
-//! place called the *office*, while laptops leave and return. The parameter `places` gives each node's place.
+//! Each simulated node is at a numbered *location*, and reaches only the nodes at the same location. The servers stay
+//! at the location called the *office*, while laptops leave and return. `locations` is indexed by node.
 //!
 //! A request is *owed* an answer if its node is in the office and has links to a majority of the request's shard there,
 //! for as long as the node and a majority stay. The check fails if such a request is refused, has an unknown outcome or
 //! waits too long. A refusal because the command needs strong mode counts as an answer.
 //!
-//! The check uses the simulator's own view of places and links. From the nodes it takes only the mode, the voters and
-//! which nodes serve each shard, never their opinion of which peers are up.
+//! The check uses the simulator's own view of locations and links. From the nodes it takes only the mode, the voters
+//! and which nodes serve each shard, never their opinion of which peers are up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -93,7 +93,7 @@ impl Progress {
         self.usable_at.insert((node, peer, world.network.connection_number(node, peer)), usable_at);
     }
 
-    /// Records that a node has left its place or has stopped. Requests that depended on it are no longer owed an
+    /// Records that a node has left its location or has stopped. Requests that depended on it are no longer owed an
     /// answer.
     pub(super) fn on_node_lost(&mut self, world: &World, locations: &[u8], node: usize) {
         // The simulator adds a jitter of up to an eighth to the detection time.

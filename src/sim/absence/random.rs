@@ -1,9 +1,8 @@
 //! Generates the scenarios `laptop_count` and `laptop_count-losses` of `quorumor simulate`.
 //!
-//! The cluster (`CheckedLan`) has 3 *servers* and some *laptops*. Each node is at a numbered location, its `place`, and
-//! reaches only the nodes at the same one. The servers stay in the `OFFICE`, while the laptops go to other locations
-//! and return. A *history* is one run, in which clients send random commands, laptops come and go, nodes restart and
-//! the mode is switched.
+//! The cluster (`CheckedLan`) has 3 *servers* and some *laptops*. Each node is at a numbered location, and reaches only
+//! the nodes at the same one. The servers stay in the `OFFICE`, while the laptops go to other locations and return. In
+//! a *run*, clients send random commands, laptops come and go, nodes restart and the mode is switched.
 //!
 //! The seed also selects the settings:
 //! - Odd seeds use the default backlog and timers, and switch the mode while laptops are away.
@@ -34,10 +33,10 @@ use crate::sim::trial::Verdict;
 
 pub(crate) const SCENARIOS: [Scenario; 2] = [Scenario::Merges, Scenario::Losses];
 
-/// The number of steps in a history. A step is one random action, such as some requests, a restart or a wait.
+/// The number of turns in a run. A *turn* is one random action, such as some requests, a restart or a wait.
 const TURN_COUNT: usize = 50;
 
-/// In `Scenario::Losses`, clients move on to new keys after this many steps. A key that has had one conflict is never
+/// In `Scenario::Losses`, clients move on to new keys after this many turns. A key that has had one conflict is never
 /// checked for lost data again, so with fixed names there would soon be nothing left to check.
 const TURNS_PER_KEY_SUFFIX: usize = 8;
 
@@ -71,8 +70,8 @@ impl Scenario {
     }
 }
 
-/// Runs one history, and appends its trace to `story` if given. `node_count` is the number of servers and laptops together.
-/// There is always at least one laptop.
+/// Performs one run, and appends its trace to `story` if given. `node_count` counts servers and laptops together. There
+/// is always at least one laptop.
 pub(crate) fn run(
     scenario: Scenario,
     seed: u64,
@@ -126,7 +125,7 @@ pub(crate) fn run(
     (driver.lan.result(), driver.lan.coverage())
 }
 
-/// Draws the actions of a history, and performs them on the cluster.
+/// Draws the actions of a run, and performs them on the cluster.
 struct Driver {
     scenario: Scenario,
     /// The number in the names of new keys.
@@ -252,9 +251,9 @@ impl Driver {
         }
     }
 
-    /// The first call copies `laptop`'s data directory. The next call rolls that same laptop back to the copy. It lets
-    /// the cluster converge before that, so that the other nodes have all writes that the copy lacks. If any node has
-    /// orphans, it does neither, and drops the copy.
+    /// The first call copies `laptop`'s data directory. The next call rolls that same laptop back to the copy. Before
+    /// the rollback it lets the cluster converge, so that the other nodes have all writes that the copy lacks. If any
+    /// node has orphans, a call neither copies nor rolls back, and drops an existing copy.
     fn copy_or_roll_back(&mut self, laptop: usize) {
         if self.copied_laptop.is_some() {
             self.lan.rejoin_and_check();
@@ -405,7 +404,6 @@ struct KeyFamily {
     types: &'static [Type],
     /// Whether the keys get `DEL`, `RENAME` and `SET` without a TTL.
     is_replaceable: bool,
-    /// Whether the keys get TTLs.
     gets_ttls: bool,
 }
 

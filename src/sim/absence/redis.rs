@@ -47,7 +47,7 @@ pub(super) struct SentCommand {
 pub(super) struct Redis(pub(super) BTreeMap<String, BTreeSet<Value>>);
 
 impl SentCommand {
-    /// Parses a command that was sent at `sent_at`.
+    /// Parses a command.
     pub(super) fn new(database: Database, line: &str, sent_at: WallTime) -> Self {
         let arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
         let key_count = match &*arguments[0] {
@@ -69,13 +69,13 @@ impl SentCommand {
         }
     }
 
-    /// Whether the command deletes a key or its TTL: `DEL` or `PERSIST`.
+    /// Whether the command deletes a key or its TTL.
     pub(super) fn is_del_or_persist(&self) -> bool {
         matches!(&*self.arguments[0], "DEL" | "PERSIST")
     }
 
-    /// Returns the range of expiry times that the command may have set, if its reply came at `replied_at`. A relative TTL
-    /// starts at some time between the request and the reply.
+    /// Returns the range of expiry times that the command may have set. A relative TTL starts at some time between the
+    /// request and the reply.
     pub(super) fn expiry_range(&self, replied_at: WallTime) -> Option<RangeInclusive<u64>> {
         Some(self.expiry_if_run_at(self.sent_at)?..=self.expiry_if_run_at(replied_at)?)
     }

@@ -212,7 +212,7 @@ impl Checks {
             self.on_crash(world, node);
         }
         let result = self.check_step(world);
-        // A write counts as acknowledged only once its reply has gone out to the client.
+        // A write counts as acknowledged only once its reply has been released to the client.
         for token in world.released() {
             if let Some(write_number) = self.unacknowledged_writes.remove(token) {
                 self.durability.add(&self.oracle.writes()[write_number]);
@@ -411,9 +411,9 @@ impl Checks {
             }
             self.expected.writes.push(write_number);
             let origin = write.stamp.origin;
-            // A write may replace earlier writes to its cell, whose dots directly precede its own. `covers` is their
-            // number. The node counts those dots as received too, and skips their cells if they come later in this
-            // message.
+            // A write may replace earlier writes to its cell, whose dots directly precede its own. `covers` is the
+            // number of those dots. The node counts them as received too, and skips their cells if they come later in
+            // this message.
             let covered_seqs = write.seq.saturating_sub(u64::from(write.covers))..write.seq;
             self.expected.delivered_dots.extend(covered_seqs.map(|seq| Dot { origin, seq }));
             for (seq, cell) in (write.seq..).zip(&write.cells) {

@@ -39,7 +39,6 @@ pub(super) struct OracleWrite {
 #[derive(Debug)]
 pub(super) struct OracleCell {
     pub(super) dot: Dot,
-    /// The key's number.
     pub(super) key_number: usize,
     /// How many writes to the key were made before this one, at any node.
     position: usize,
@@ -172,7 +171,7 @@ impl Oracle {
         self.excluded_dots.insert(dot);
     }
 
-    /// Excludes from the checks the write whose last dot is `last_dot`. Its first dot is not known, so this goes back from
+    /// Excludes from the checks the write that ends at `last_dot`. Its first dot is not known, so this goes back from
     /// `last_dot` until it meets a dot that is already recorded or excluded.
     pub(super) fn exclude_write(&mut self, last_dot: Dot) {
         let is_known =
@@ -187,8 +186,8 @@ impl Oracle {
         self.excluded_dots.contains(&dot)
     }
 
-    /// Whether the node with this `shard` has collected the tombstone of a delete of `key_number` whose stamp is at least
-    /// `stamp`. It may then have no cell for the key.
+    /// Whether the node with this `shard` has collected the tombstone of a delete of the key whose stamp is at least
+    /// `stamp`. The node may then have no cell for the key.
     pub(super) fn is_collected(&self, shard: &Shard, key_number: usize, stamp: Stamp) -> bool {
         // Normally the node's horizon includes the deletes that it has collected. But a node that never had a peer
         // drops its horizon when it joins a full copy, and its collected deletes then remain only as dots in version
@@ -204,8 +203,8 @@ impl Oracle {
             .any(|(deleted_at, cell)| deleted_at >= stamp && is_gone(cell.dot))
     }
 
-    /// Whether a delete excuses a node for showing a lower stamp than that of the `acknowledged_stamp` write, or nothing.
-    /// Only a delete whose stamp is at least `acknowledged_stamp` can do so, in these cases:
+    /// Whether a delete excuses a node for showing a lower stamp than an acknowledged write has, or nothing. Only a
+    /// delete whose stamp is at least `acknowledged_stamp` can do so, in these cases:
     ///
     /// - The key is absent, and the acknowledged write is that delete itself.
     /// - The key is absent, and some node has collected the delete's tombstone.
@@ -259,8 +258,8 @@ impl Oracle {
         writes.filter_map(move |write| Some((write.stamp, write.cell(key_number)?)))
     }
 
-    /// Whether some node may have skipped the conflict's losing write in a join (see `skipped_in_join`). That node would
-    /// not report the conflict, so the checker exempts it.
+    /// Whether some node may have skipped the conflict's losing write in a join (see `skipped_in_join`). That node
+    /// would not report the conflict, so the checker exempts it.
     pub(super) fn is_loser_skipped_in_join(&self, conflict: &Conflict) -> bool {
         self.key_numbers
             .get(&conflict.key)
@@ -305,8 +304,8 @@ impl Oracle {
         }
     }
 
-    /// Resets a node's model to its actual contents, for those `key_numbers` whose value the oracle cannot predict (see
-    /// `may_have_survivor`).
+    /// Resets a node's model to its actual contents, for those of the given keys whose value the oracle cannot predict
+    /// (see `may_have_survivor`).
     pub(super) fn adopt_unpredictable_keys(
         &mut self,
         node: usize,
@@ -331,7 +330,7 @@ impl Oracle {
         self.has_any_join_begun && self.was_collected(key)
     }
 
-    /// Sets a node's model of `key_number` to the version that the node really shows.
+    /// Sets a node's model of a key to the version that the node really shows.
     fn adopt_actual_version(&mut self, node: usize, shard: &Shard, key_number: usize) {
         self.models[node].shown_writes.remove(&key_number);
         let shown = shard.reader().stamp(&self.keys[key_number]);
@@ -341,7 +340,7 @@ impl Oracle {
         }
     }
 
-    /// Saves a node's model as the state that the first `frame_count` of its journal would recover.
+    /// Saves a node's model as the state that the first `frame_count` frames of its journal would recover.
     pub(super) fn checkpoint(&mut self, node: usize, frame_count: usize) {
         let checkpoints = &mut self.checkpoints[node];
         if checkpoints.last().is_none_or(|(saved_frames, _)| *saved_frames < frame_count) {
@@ -349,7 +348,7 @@ impl Oracle {
         }
     }
 
-    /// Rolls a node's model back after a crash that kept only the first `frame_count` of its journal.
+    /// Rolls a node's model back after a crash that kept only the first `frame_count` frames of its journal.
     pub(super) fn roll_back(&mut self, node: usize, frame_count: usize) {
         let checkpoints = &mut self.checkpoints[node];
         checkpoints.retain(|(saved_frames, _)| *saved_frames <= frame_count);
@@ -358,7 +357,7 @@ impl Oracle {
     }
 
     /// Records a client's write at `node`, and checks its dots and stamp. `cells` has each cell's key number and
-    /// content, and `last_dot` is the dot of the last cell.
+    /// content, and `last_dot` belongs to the last cell.
     pub(super) fn record_write(
         &mut self,
         node: usize,
@@ -467,7 +466,7 @@ impl Oracle {
         conflict
     }
 
-    /// Returns the conflict between a write and the one that the node shows for `key_number`, if the two are concurrent.
+    /// Returns the conflict between a write and the one that the node shows for the key, if the two are concurrent.
     fn predict_conflict(
         &self,
         node: usize,
@@ -496,7 +495,7 @@ impl OracleCell {
 }
 
 impl OracleWrite {
-    /// Returns the write's cell for `key_number`.
+    /// Returns the write's cell for a key.
     pub(super) fn cell(&self, key_number: usize) -> Option<&OracleCell> {
         self.cells.iter().find(|cell| cell.key_number == key_number)
     }

@@ -53,9 +53,9 @@ impl HostContext<'_> {
         let wall = self.setup.wall(self.host.node_index, self.now);
         match prepared.as_ref().and_then(|prepared| prepared.task(wall)) {
             Some(task) => {
-                // To exercise that path, submit some reads as if they followed a write of their client, which sends
-                // them through the log. The token's low bits are the request's index in its pipeline, so this picks the
-                // indexes 0, 4, 8 and so on.
+                // A read that follows a write of its client goes through the log. To exercise that path, submit some
+                // reads as if they followed a write. The token's low bits are the request's index in its pipeline, so
+                // this picks the indexes 0, 4, 8 and so on.
                 let is_behind_write = self.setup.logs_some_reads && token.0.is_multiple_of(4);
                 self.execute(token, &task, is_behind_write);
             }
@@ -95,7 +95,7 @@ impl HostContext<'_> {
             let path = order::path(access, accepts_stale, site);
             let Some(in_flight_with_task) = in_flight.admit(access, path, lock_id) else { break };
             let is_pending = match path {
-                // `execute_or_route` may execute the task directly at this node's own replica, but only if no earlier task is in
+                // The task may be executed directly at this node's own replica, but only if no earlier task is in
                 // flight.
                 Path::Route => {
                     self.execute_or_route(token, &task, in_flight.is_empty(), &mut outbound)
@@ -125,8 +125,8 @@ impl HostContext<'_> {
         Some(prepared)
     }
 
-    /// Submits a task to the home replica. With `is_behind_write`, a read goes through the log, behind the writes before it.
-    /// Returns whether the outcome comes later.
+    /// Submits a task to the home replica. A read that `is_behind_write` goes through the log, after the writes before
+    /// it. Returns whether the outcome comes later.
     fn execute(&mut self, token: Token, task: &Task<'_>, is_behind_write: bool) -> bool {
         let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else {
             return false;

@@ -175,9 +175,9 @@ impl HostContext<'_> {
         host::on_link_change(self, &stored.table, &links, peer);
     }
 
-    /// Executes a task directly at the node's own replica, if `may_bypass_route` and that replica allow it. Otherwise adds
-    /// the task to `outbound`, for `send_batches`. `may_bypass_route` must be false while the client has earlier tasks in
-    /// flight, which this one could overtake.
+    /// Executes a task directly at the node's own replica, if `may_bypass_route` and that replica allow it. Otherwise
+    /// adds the task to `outbound`, for `send_batches`. `may_bypass_route` must be false while the client has earlier
+    /// tasks in flight, which this one could overtake.
     ///
     /// Returns whether the task's reply comes later.
     pub(super) fn execute_or_route(
@@ -297,8 +297,8 @@ impl HostContext<'_> {
     }
 }
 
-/// The trait documents these methods. `replica_shards` lists the shards of which the node has a replica, and `routed` those to
-/// which it has a route.
+/// The trait documents these methods. `replica_shards` lists the shards of which the node has a replica, and `routed`
+/// those to which it has a route.
 impl host::Host for HostContext<'_> {
     fn now(&self) -> Time {
         self.now

@@ -2,7 +2,7 @@
 //!
 //! The search builds an order from the front, and an operation that is in that order so far is *placed*. An operation
 //! is either *answered* or, if its client got no outcome, *unknown*. An unknown one may have taken effect at any time
-//! after it was sent, or never, so it need not be placed.
+//! after it was sent (`asked`), or never, so it need not be placed.
 //!
 //! An answered operation may come next if no unplaced one was answered before it was sent, and if the sequential model
 //! gives its recorded answer. The rest of the search depends only on the set of placed operations and the key's value,

@@ -1,14 +1,14 @@
 //! Checks linearizability by the zone algorithm, for a key that has only reads and writes of unique values.
 //!
 //! A write and the reads of its value are a *cluster* (not one of nodes). A cluster's operations are contiguous in any
-//! valid order, so the question is whether the clusters can be ordered. Let `first_answer` be the earliest answer in a cluster
-//! and `last_invocation` the latest invocation. Cluster A must precede B if some operation of A was answered before some operation
-//! of B was sent: if first(A) < last(B). An order exists exactly if no two clusters must precede each other, and no
-//! read was answered before its write was sent. (Any longer cycle implies a cycle of two.)
+//! valid order, so the question is whether the clusters can be ordered. Let *first* be the time of the earliest answer
+//! in a cluster and *last* that of the latest invocation. Cluster A must precede B if some operation of A was answered
+//! before some operation of B was sent: if first(A) < last(B). An order exists exactly if no two clusters must precede
+//! each other, and no read was answered before its write was sent. (Any longer cycle implies a cycle of two.)
 //!
-//! A cluster's *zone* is the interval between `first_answer` and `last_invocation`. If first < last, it is a *forward* zone, throughout
-//! which the key has that value. Otherwise it is a *backward* zone, and the value need only exist at one instant in it.
-//! Two clusters conflict exactly if two forward zones overlap, or a backward zone lies within a forward one. Sorting
+//! A cluster's *zone* is the interval between first and last. If first < last, it is a *forward* zone, throughout which
+//! the key has that value. Otherwise it is a *backward* zone, and the value need only exist at one instant in it. Two
+//! clusters conflict exactly if two forward zones overlap, or a backward zone lies within a forward one. Sorting
 //! therefore suffices: disjoint forward zones form a sequence, and a backward zone can lie only within the last one
 //! that begins before it.
 //!

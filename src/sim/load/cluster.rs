@@ -11,7 +11,8 @@
 //! | Cut off | `Reply`: any reply, even `UNKNOWN` |
 //! | Crashed or frozen | `Nothing` |
 //!
-//! In the last two states a node is *away*. A `Key` stands for one write: it is a key with one version of its value.
+//! In the last two states a node is *away*, and otherwise it is *present*. A `Key` stands for one write: it is a key
+//! with one version of its value. `pass` lets time pass, and `settle` ends a load and checks the result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -142,7 +143,8 @@ impl Cluster {
         let settings = Settings {
             roster: true,
             durability: Durability::Always,
-            // The cluster starts in eventual mode and can switch. `is_judged` would keep it in strong mode.
+            // The cluster starts in eventual mode (`starts: false`) and can switch. `is_judged` would keep it in strong
+            // mode, for the linearizability check.
             strong: Some(StrongSettings { starts: false, voters, is_judged: false }),
             ..Settings::default()
         };

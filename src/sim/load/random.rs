@@ -81,7 +81,7 @@ struct Script {
     mode: Mode,
     picture_bytes: usize,
     /// Whether the run may include `outage_in_stream`. Below wire level 26 it may not: a voter that returns from the
-    /// outage skips log slots, and at those levels loses the replies to its clients' requests in them.
+    /// outage skips log slots, and at those levels it loses the replies to its clients' requests in the skipped slots.
     allows_stream_outage: bool,
     /// Whether the run ends with `fail_forwarder`.
     fails_forwarder: bool,

@@ -39,7 +39,6 @@ struct Client {
     node: usize,
     /// The node's incarnation when the client connected. The connection ends with it.
     incarnation: u32,
-    /// How many replies it waits for.
     awaited_reply_count: usize,
 }
 

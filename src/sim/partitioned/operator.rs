@@ -24,7 +24,6 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    /// The mode that was asked for last.
     pub(super) requested_mode: Option<Mode>,
     leaving: BTreeMap<usize, Departure>,
     /// The nodes that were lost with their disks, which the operator must retire.

@@ -190,6 +190,7 @@ impl Scenario {
         let (jitter, loss) = (latency.mul_f64(rng.f64()), [0.0, 0.0, 0.02][rng.usize(..3)]);
         let link = Link { latency, jitter, loss, ..Link::default() };
         let mut script = Script::new(self.name, seed, nodes, layout, link);
+        // `detection` is how long a cut link takes to time out, and `faults_end` is when the load and the faults stop.
         script.plan.detection = MS * rng.u32(200..3_000);
         script.plan.faults_end = MS * rng.u32(4_000..10_000);
         script.setup.sync_time_max = MS * [3, 3, 3, 60][rng.usize(..4)];
@@ -258,6 +259,7 @@ impl ScriptBuilder {
     fn add_joins_and_leaves(&mut self) -> &mut Self {
         self.add_joins(1..=3);
         let initial_members = self.script.setup.initial_members;
+        // At most two members leave, and enough nodes must remain for all replicas of a shard.
         let spare_node_count = self.script.plan.nodes - self.script.layout.replicas();
         let first_leaver = self.rng.usize(..initial_members);
         for offset in 0..self.rng.usize(..=spare_node_count.min(initial_members).min(2)) {
@@ -309,6 +311,7 @@ impl ScriptBuilder {
         let mut times: Vec<_> = (0..self.rng.usize(1..5)).map(|_| self.random_time()).collect();
         times.sort_unstable();
         let modes = [Mode::Strong, Mode::Eventual].into_iter().cycle();
+        // A cluster that starts in strong mode switches to eventual mode first.
         let modes = modes.skip(usize::from(self.script.setup.consistency_flag.is_some()));
         self.script.orders.extend(times.into_iter().zip(modes.map(OperatorOrder::Switch)));
         self

@@ -4,9 +4,9 @@
 //! Besides the clients there is a simulated operator. It carries out the script's *orders*, such as retiring a node or
 //! switching the mode, and polls the cluster's status.
 //!
-//! The generic `Trial` runs the world, one step (one event) at a time. It calls the hooks of `PartitionedChecker`,
-//! which is its field `checker`. A check that fails returns a `Violation`, the checker's name and a description, which
-//! `to_fault` turns into the trial's `Fault`.
+//! The generic `Trial` runs the world, one step (one event) at a time, and calls the hooks of `PartitionedChecker`. A
+//! check that fails returns a `Violation`, the checker's name and a description, which `to_fault` turns into the
+//! trial's `Fault`.
 
 mod trace;
 
@@ -150,6 +150,7 @@ impl TrialChecker for PartitionedChecker<'_> {
 
     fn count(&self, verdict: &mut Verdict) {
         let records = &self.clients.records;
+        // `died` is the number of acknowledged writes that were lost.
         verdict.died = records.all.iter().filter(|record| record.is_lost_in_crash).count();
         (verdict.writes, verdict.switches) =
             (records.acknowledged_write_count(), self.switch_count);
@@ -157,8 +158,8 @@ impl TrialChecker for PartitionedChecker<'_> {
 }
 
 impl PartitionedChecker<'_> {
-    /// Records that a node is about to crash. After the step, `process_step_results` marks the writes of which it had the last copy
-    /// as lost.
+    /// Records that a node is about to crash. After the step, `process_step_results` marks the writes of which it had
+    /// the last copy as lost.
     fn on_crash(&mut self, world: &World, node: usize, may_lose_writes: bool) {
         let shards = world
             .host(node)
@@ -275,9 +276,10 @@ impl Trial<'_, PartitionedChecker<'_>> {
         }
     }
 
-    /// Runs the checks at the end of the trial. They examine the final reads, which begin at the request with the index
-    /// `first_final_read`, all replies, and each serving replica's copy of the Redis stream that `sim::streams` appends
-    /// to.
+    /// Runs the checks at the end of the trial, on:
+    /// - the final reads, which begin at the record with the index `first_final_read`;
+    /// - all replies;
+    /// - each serving replica's copy of the Redis stream that `sim::streams` appends to.
     fn run_final_checks(&mut self, first_final_read: usize) -> Result<(), Violation> {
         let (world, PartitionedChecker { script, clients, latest_table, .. }) =
             (&self.world, &mut self.checker);
@@ -434,6 +436,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
         let previous = std::mem::replace(&mut self.checker.latest_table, Arc::clone(&stored));
         self.trace(|_| trace::table(&previous.table, &stored.table));
         let (world, checker, table) = (&mut self.world, &mut self.checker, &stored.table);
+        // The mode counts only once some shard takes requests (`is_open`).
         if let Some(mode) =
             table.settled_mode().filter(|_| table.shards.iter().any(|it| it.is_open))
         {

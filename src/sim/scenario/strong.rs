@@ -374,6 +374,7 @@ fn log_grows(builder: &mut PlanBuilder) {
         // The first node bootstraps with this target, although it is alone.
         strong.voters = 5;
     }
+    // All nodes but the first begin stopped and with empty disks, so that they later start as new members.
     builder.plan.warm_up = Duration::ZERO;
     let mut others: Vec<_> = (1..builder.plan.nodes).collect();
     for node in &others {
@@ -510,6 +511,7 @@ fn log_brief(builder: &mut PlanBuilder) {
     builder.set_up_cluster(Mode::Strong);
     builder.set_up_brief_run();
     for _ in 0..builder.rng.usize(1..5) {
+        // 0 to 3 are the kinds of `add_common_fault`.
         match builder.rng.usize(..5) {
             4 => builder.add_pauses(1),
             kind => builder.add_common_fault(kind),
@@ -567,6 +569,7 @@ fn toggle_brief(builder: &mut PlanBuilder) {
     // Pauses and departures are not mixed: a paused node would miss `Act::Go`, and never finish leaving.
     let allows_departures = builder.rng.bool();
     for _ in 0..builder.rng.usize(1..4) {
+        // 0 to 3 are the kinds of `add_common_fault`.
         match builder.rng.usize(..6) {
             4 => builder.add_absence(),
             5 if !allows_departures => builder.add_pauses(1),

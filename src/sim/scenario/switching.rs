@@ -157,7 +157,7 @@ impl PlanBuilder {
         self.add_switches(times);
     }
 
-    /// Triggers `acts` at one of the first messages of a step of the switch.
+    /// Triggers `acts` at one of the first messages of a step of the switch. Node 0 in the acts is `target`.
     fn add_trigger(&mut self, step: Step, target: Whom, acts: Vec<(Duration, Act)>) {
         let message_number = self.rng.usize(1..self.plan.nodes.max(2));
         self.plan.turns.push(Turn { step, count: message_number, whom: target, acts });

@@ -32,7 +32,7 @@ impl World {
         self.send_packets(from, packets);
         for (shard, outgoing) in std::mem::take(&mut self.effects.routed_messages) {
             let (to, frame) = (index_of(outgoing.to), Bytes::from(outgoing.message.encode(shard)));
-            // `cut` splits off the message's large parts, and returns `None` if it has none.
+            // The splitter is `None` if the message has no large parts.
             let outline =
                 self.transfer_outline(from, outgoing.message.split_for_transfer(shard, &frame));
             let offer = outline.and_then(|it| self.offer_frame(from, to, &it));
@@ -44,8 +44,8 @@ impl World {
         }
     }
 
-    /// Sends a replication message to each of its receivers, whole or as an offer. A receiver for which `offer` returns
-    /// `None` gets nothing.
+    /// Sends a replication message to each of its receivers, whole or as an offer. A receiver for which `offer_frame`
+    /// returns `None` gets nothing.
     fn send_replication(&mut self, from: usize, send: Send) {
         let mut envelope = send.envelope;
         // As in the server, a message carries the wire level of its link.
@@ -137,6 +137,8 @@ impl World {
         if let Some(host) = machine.host.as_mut().filter(|_| !machine.is_paused) {
             packets = host.transfers.read_links(now, &link_statistics);
             packets.extend(host.transfers.tick(now));
+            // If the statistics have changed a round-trip estimate, wake the node so that its replicas get the new
+            // value.
             if !link_statistics.is_empty() && host.poll_round_trips() {
                 self.set_wake(node, Some(self.now));
             }

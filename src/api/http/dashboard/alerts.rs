@@ -146,8 +146,9 @@ pub(super) fn diagnosis(node: &Node) -> Option<Alert> {
     Some(Alert { kind: "verdict", text, remedy: diagnosis.advice })
 }
 
-/// Returns the alert for orphans, if any member has some. `roster_counts` has this node's own count, and the others'
-/// counts from the roster. Roster entries carry that count only from wire level 23, so the snapshots are checked too.
+/// Returns the alert for orphans, if any member has some. `roster_counts` has the other members' orphan counts from the
+/// roster, and this node's own count. Roster entries carry a count only from wire level 23, so the snapshots are
+/// checked too.
 pub(super) fn orphans(
     members: &[ObservedMember],
     roster_counts: Vec<MemberOrphans>,

@@ -58,6 +58,7 @@ pub(super) struct SpreadView {
     id: u64,
     from: String,
     shard: Option<u16>,
+    /// The members that the write should reach.
     holders: Vec<String>,
     elapsed_ms: f64,
     arrived_ms: BTreeMap<String, f64>,
@@ -228,6 +229,8 @@ pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> 
         key: Exact,
     }
     let key = action::key(action::read_json::<Inspect>(body).await?.key)?;
+    // `likeness` compares a copy with the one that has the highest stamp. Copies that are not known to differ share a
+    // `group`.
     let copies = cluster.copies(&key).await;
     let rows = copies.iter().map(|KeyCopy { peer, result, group, likeness }| {
         let inspection = result.as_ref().ok();

@@ -12,7 +12,6 @@ pub(super) fn collect(
     members: &[ObservedMember],
     is_in_process: bool,
 ) -> Vec<Alert> {
-    // `replication_factor` is the number of replicas that each shard should have.
     let (replication_factor, start_remedy) = (map.copies, start_peers_remedy(is_in_process));
     let heal_remedy = format!("{start_remedy} and heal the links.");
     let is_down = |replica: &ReplicaView| replica.state == ReplicaState::Down;

@@ -2,7 +2,7 @@
 //! snapshots (their reports of their state).
 //!
 //! The map shows which replicas lag or differ. It compares only the serving replicas of one shard, because a joining or
-//! leaving replica is expected to differ.
+//! leaving replica is expected to differ. A *live* replica is a serving one whose node is up.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -39,7 +39,8 @@ pub(super) struct ObservedMember {
 pub(super) struct View {
     cluster: String,
     observer: String,
-    /// `process` if all members are observed directly, `links` if through the observer.
+    /// `process` in a local cluster, whose members are all observed directly. `links` if they are observed over the
+    /// observer's links.
     scope: &'static str,
     /// The observer's uptime.
     at_ms: f64,
@@ -55,7 +56,7 @@ pub(super) struct View {
     shards: Option<ShardMap>,
     /// The convergence times of recently sampled writes: how long they took to reach the replicas.
     convergence: Option<Percentiles>,
-    /// The number of conflicts that the members have counted, added up.
+    /// The total of the members' conflict counts.
     conflicts: u64,
     alerts: Vec<Alert>,
     /// When the last write made from the page reached each member.
@@ -312,6 +313,7 @@ fn peer_views(
             None => digest.to_string(),
         }
     };
+    // A member is concurrent if it lacks some writes, but is not simply behind one other member.
     let is_concurrent = |Snapshot { vector, .. }: &Snapshot| {
         let dots = vector.dots();
         let is_ahead = |other: &Snapshot| {

@@ -25,9 +25,9 @@ use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Busy, Submitted};
 use crate::server::requests::policy::ConditionalWrites;
 
-/// The most arguments that a command may have to count as running in constant time (`Client::is_brief`). It must also
-/// be `SET`, or have Redis' flag `fast`. Before any other command, the output that other threads left in the shard is
-/// flushed, so that it is not delayed for long.
+/// A command is *brief* (`Client::is_brief`) if it runs in constant time: it is `SET` or has Redis' flag `fast`, and
+/// has at most this many arguments. Before any other command, the batch flushes the output that other threads left in
+/// the shard, so that this output does not have to wait for a slow command.
 const BRIEF_COMMAND_ARGUMENTS_MAX: usize = 64;
 
 impl Session {
@@ -44,7 +44,8 @@ impl Session {
         let access = Access::of_command(call.command);
         let accepts_stale = access == Access::OtherRead && self.handle.reads_locally();
         let path = order::path(access, accepts_stale, batch.execution_target());
-        // `admit` returns the new value of `self.in_flight`, which is stored below only if this task is deferred too.
+        // `admit` returns what `self.in_flight` would be with this task added. That is stored below, if the task's
+        // reply is deferred.
         let Some(in_flight_if_deferred) = self.in_flight.admit(access, path, batch.unlock_count())
         else {
             return Ok(SessionFlow::Retry);
@@ -109,7 +110,8 @@ impl Session {
         }
     }
 
-    /// Builds a command's task and passes it to `use_task`. If the command is refused, writes the error and returns `None`.
+    /// Builds a command's task and passes it to `use_task`. If the command is refused, writes the error and returns
+    /// `None`.
     #[inline]
     pub(super) fn with_task<'b, T>(
         &mut self,
@@ -143,8 +145,7 @@ impl Session {
     ) -> Result<bool, Busy> {
         let access = match command.verb {
             Verb::Get => Access::NamedKeysRead,
-            // In a partitioned cluster, the keys of an `MGET` may be in several shards.
-            // `ExecutionSite::Remote` stands for such a cluster here.
+            // In a partitioned cluster, where tasks are routed, the keys of an `MGET` may be in several shards.
             Verb::Mget if batch.execution_target() != ExecutionSite::Remote => {
                 Access::NamedKeysRead
             }

@@ -56,7 +56,7 @@ const EXECABORT: &str = "EXECABORT Transaction discarded because of previous err
 const WATCH_FAILED: &str = "EXECABORT Transaction discarded because an earlier WATCH on this connection was refused, \
     perhaps that of a pool's previous user. Nothing was changed, and it is safe to retry.";
 
-/// The most keys that one client may watch. It bounds the operation that checks their versions.
+/// The most keys that one client may watch. It bounds the operation that checks their watch hashes.
 const WATCHED_MAX: usize = 4_096;
 
 /// The maximum total size of the replies to a transaction's keyless commands.
@@ -65,8 +65,8 @@ const KEYLESS_REPLY_BYTES_MAX: usize = 64 << 20;
 /// One client's `WATCH` state.
 #[derive(Debug, Default)]
 struct WatchState {
-    /// The keys that must stay unchanged, with their *versions* at the time of `WATCH`. Here a version is a hash of the
-    /// key's live cells.
+    /// The keys that must stay unchanged, each with its *watch hash* at the time of `WATCH`: a hash of the key's live
+    /// cells.
     keys: Vec<(Database, Vec<u8>, Version)>,
     /// Whether a `WATCH` was refused. `WATCH` cannot fail in Redis, so many clients ignore its reply. The next `EXEC`
     /// therefore fails, instead of running unguarded.
@@ -169,8 +169,8 @@ impl Transaction {
         replies.ok();
     }
 
-    /// `WATCH key [key ...]`. The versions are fetched like any other read, because in strong mode the local replica
-    /// may lack writes that the client has already seen. Returns whether the reply is deferred.
+    /// `WATCH key [key ...]`. The watch hashes are fetched like any other read, because in strong mode the local
+    /// replica may lack writes that the client has already seen. Returns whether the reply is deferred.
     pub(super) fn watch(
         &mut self,
         shared: &Shared,
@@ -184,7 +184,7 @@ impl Transaction {
             return reply_error(replies, NESTED_WATCH);
         } else if batch.requests.router.mode() == Mode::Eventual && !context.decides_locally {
             self.watched.lock().was_refused = true;
-            // `Why::Together` makes the error say that the command needs strong mode to make several commands atomic.
+            // `Why::Together` is the reason that the error gives: only strong mode makes several commands atomic.
             needs_strong(replies, "WATCH", Why::Together);
             return Ok(false);
         }
@@ -223,7 +223,7 @@ impl Transaction {
         Ok(is_deferred)
     }
 
-    /// `UNWATCH`. Deferred `WATCH` replies still record their versions, but in the old, discarded state.
+    /// `UNWATCH`. Deferred `WATCH` replies still record their watch hashes, but in the old, discarded state.
     pub(super) fn unwatch(&mut self, replies: &mut Replies) {
         self.watched = Arc::default();
         replies.ok();
@@ -355,7 +355,8 @@ impl Session {
         match submitted {
             Submitted::Later(token) => {
                 shared.outbox.defer(token, std::mem::take(&mut keyless.published));
-                // The outbox publishes the messages when the outcome arrives, so drop those that `write` returns.
+                // The outbox publishes the messages when the outcome arrives, so drop those that `write_exec_reply`
+                // returns.
                 replies.defer(token, move |outcome, replies| {
                     drop(keyless.write_exec_reply(outcome, replies))
                 });

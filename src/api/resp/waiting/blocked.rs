@@ -26,9 +26,9 @@ use crate::server::replica::queries::time_left;
 use crate::server::requests::Client;
 use crate::task;
 
-/// The pause before another attempt, in two cases: parking has failed, or the client was woken within this time twice
-/// in a row. The latter happens when the replica lags and still shows an element that is gone. Each wake-up then leads
-/// to an attempt that finds nothing, which without a pause would be a busy loop.
+/// The pause before another attempt if parking has failed, or if twice in a row the client was parked for less than
+/// this time before it was woken. Such quick wake-ups happen when the replica lags and still shows an element that is
+/// gone. Each wake-up then leads to an attempt that finds nothing, which without a pause would be a busy loop.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 pub(in crate::api::resp) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
@@ -112,8 +112,8 @@ impl BlockingCommand {
         (self.client(), Task::new(self.context, Step::Command(self.argument_list())))
     }
 
-    /// Keeps the client parked until another attempt may succeed. Returns `false` at the deadline. `waiting_since` is as for
-    /// `park`.
+    /// Keeps the client parked until another attempt may succeed. Returns `false` at the deadline. `waiting_since` is
+    /// in microseconds since the Unix epoch.
     pub(super) async fn wait_until_woken(
         &self,
         node: &Node,
@@ -141,8 +141,8 @@ impl BlockingCommand {
     /// Parks the client at a replica for at most `lease`, which the replica caps at a few seconds. The answer is 0
     /// unless the client was woken. A lease of zero cancels an earlier one.
     ///
-    /// `waiting_since` is when the command began to wait, in microseconds since the Unix epoch. The replica wakes the client
-    /// that has waited longest first.
+    /// `waiting_since` is in microseconds since the Unix epoch. The replica first wakes the client that has waited
+    /// longest.
     pub(super) async fn park(&self, node: &Node, waiting_since: u64, lease: Duration) -> Outcome {
         let wait = Step::Wait(Wait { command: self.argument_list(), since: waiting_since, lease });
         node.requests().submit(self.client(), &Task::new(self.context, wait)).await

@@ -110,7 +110,8 @@ struct WaitQueue {
     /// Whether the round in flight tries a due waiter but not all waiters before it. That is fair only while the key is
     /// not written, so commands on the key are held meanwhile.
     tries_waiter_out_of_turn: bool,
-    /// The connections whose next command is held, by the `arrival` of `hold_if_needed` and by client id.
+    /// The connections whose next command is held, ordered by their arrival cutoff (see `hold_if_needed`) and then by
+    /// client id.
     held_connections: BTreeMap<(ArrivalNumber, u64), ConnectionId>,
 }
 
@@ -186,8 +187,8 @@ impl WaitQueue {
         self.waiters_by_class.iter().filter(|(class, _)| **class != WaiterClass::Destination)
     }
 
-    /// Whether a command on this key must wait for the waiters that came before `arrival_cutoff`. `append` says where the
-    /// command appends, if that is all it does.
+    /// Whether a command on this key must wait for the waiters with numbers below `arrival_cutoff`. `append` says where
+    /// the command appends, if that is all it does.
     fn must_hold_command(&self, arrival_cutoff: ArrivalNumber, append: Option<Append>) -> bool {
         // An append does not change what a waiter gets if that waiter takes from the other end.
         let commutes_with = |class: &WaiterClass| {
@@ -199,7 +200,8 @@ impl WaitQueue {
             )
         };
         // Even such an append must wait if other commands are held, or if a due waiter keeps being passed over. A
-        // steady stream of appends would otherwise keep the key fed for ever, and starve them.
+        // steady stream of appends would otherwise keep the key fed for ever, and starve those commands or that waiter.
+        // It must also wait while a round tries a waiter out of turn.
         let may_overtake = self.held_connections.is_empty()
             && !self.tries_waiter_out_of_turn
             && self.rounds_passed_over < PASSED_OVER_MAX
@@ -266,9 +268,9 @@ impl WaitTable {
         }
     }
 
-    /// Holds a command on this key if waiters with numbers below `arrival_cutoff` must be served first. `arrival_cutoff` is what
-    /// `next_arrival` returned when the connection was first held, so later waiters do not delay it. Returns whether
-    /// the command is held, in which case `connection` is resumed later.
+    /// Holds a command on this key if waiters with numbers below `arrival_cutoff` must be served first. The cutoff is
+    /// what `next_arrival` returned when the connection was first held, so later waiters do not delay it. Returns
+    /// whether the command is held, in which case `connection` is resumed later.
     pub(super) fn hold_if_needed(
         &mut self,
         name: &[u8],
@@ -387,8 +389,9 @@ impl WaitTable {
         waiter.is_in_flight = false;
         // `blocked` is set if the attempt found nothing.
         let blocked = outcome.effects.take().and_then(|effects| effects.blocked);
-        // An error normally means that no element was taken. But the attempt may have written, and a `BLMOVE` reports a
-        // destination of the wrong type only after it has found an element to move.
+        // An error normally means that the attempt found no element. There are two exceptions: the error may leave open
+        // whether the attempt wrote, and a `BLMOVE` reports a destination of the wrong type only after it has found an
+        // element to move.
         let may_have_found_element = |outcome: &Outcome| {
             !outcome.is_error()
                 || outcome.may_have_written()
@@ -422,8 +425,8 @@ impl WaitTable {
         Vec::new()
     }
 
-    /// Plans the round for the key `first_key`: its oldest waiters and its due waiters. A waiter may use several keys, so
-    /// the round grows transitively to those keys and their waiters.
+    /// Plans the round for `first_key`: its oldest waiters and its due waiters. A waiter may use several keys, so the
+    /// round grows transitively to those keys and their waiters.
     fn plan_round(&self, first_key: &StoredKeyName) -> AttemptRound {
         let (mut round, mut worklist) = (AttemptRound::default(), vec![first_key.clone()]);
         while let Some(name) = worklist.pop() {
@@ -546,8 +549,8 @@ impl WaitTable {
         }
     }
 
-    /// Marks a key as pending if it needs a round. If the key has no waiters left, resumes its held connections, and
-    /// deletes its queue unless a write or round still refers to it.
+    /// Schedules a key if it needs a round. If the key has no waiters left, resumes its held connections, and deletes
+    /// its queue unless a write or round still refers to it.
     fn schedule_or_remove(&mut self, name: &StoredKeyName) {
         let Some(queue) = self.queues.get_mut(name) else { return };
         if queue.waiters_by_class.is_empty() {

@@ -1,8 +1,9 @@
 //! Builds the part of an HTML page that answers a report's question, such as "What happens when a node fails?": the
 //! answer in prose, with bars for each row or with curves over a swept parameter.
 //!
-//! A `Row` is the repeated runs of one configuration. A `View` selects the rows and metrics to show, and a `Pen` is the
-//! colour and marker of one series. The template `answer.html` renders the result.
+//! A `Row` is the repeated runs of one configuration. A `View` selects the rows and metrics to show, a `Curve` lists
+//! rows with their values of the swept parameter, and a `Pen` is the colour and marker of one series. The template
+//! `answer.html` renders the result.
 
 use super::Figure;
 use super::axis::Axis;
@@ -69,8 +70,8 @@ pub(super) struct Column {
 }
 
 impl Answer {
-    /// Builds the answer for one view. `title_prefix` prefixes the title if the page shows two comparisons, `text` is the answer
-    /// in prose, and `pen_of` gives each row's pen.
+    /// Builds the answer for one view. `title_prefix` is empty unless the page shows two comparisons, and `text` is the
+    /// answer in prose.
     pub(super) fn new(
         title_prefix: &str,
         view: &View<'_>,
@@ -85,8 +86,8 @@ impl Answer {
         let figures = match view.topic.plot {
             Plot::Bars => Vec::new(),
             Plot::BarsWithLatencyTimeline => {
-                // The legend names the rows in which a node fails. A run on a running cluster has no scheduled fault,
-                // because the user causes the failure by hand, so such rows are included too.
+                // The legend names the rows in which a node fails. These have a scheduled fault, or come from a running
+                // cluster (`--attach`), where the user causes the failure by hand.
                 let rows_with_faults = view.rows.iter().filter(|row| {
                     row.totals.conditions.faults.is_some() || row.runs[0].is_attached()
                 });
@@ -169,7 +170,7 @@ impl Column {
     }
 }
 
-/// Returns a figure for each measured metric, such as time or cost, against the swept parameter `parameter`.
+/// Returns a figure for each measured metric, such as time or cost, against the swept `parameter`.
 ///
 /// Dashed lines show the theoretical values. If the metric is the time to all nodes and has no theoretical value, they
 /// show its p99. Crosses mark rows in which some operations did not complete.
@@ -238,8 +239,8 @@ fn sweep_figures(parameter: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> 
     figures.collect()
 }
 
-/// Plots a time against the number of peers, with the calculated `calculated_metrics` as dashed lines. Adds an entry for each bound
-/// to `legend`.
+/// Plots a time against the number of peers, with each of the `calculated_metrics` as dashed lines and with an entry in
+/// `legend`.
 fn measured_and_calculated_figure(
     curves: &[Curve<'_>],
     metric: Metric,
@@ -268,8 +269,8 @@ fn measured_and_calculated_figure(
 
 /// Plots the write latency over the course of each row's first run, and shades the periods in which a node is down.
 fn latency_timeline(rows: &[&Row], pen_of: impl Fn(&Row) -> Pen) -> Figure {
-    // A run is divided into time slots. Returns each slot's time and its longest write latency, or `None` if a write
-    // got no acknowledgement.
+    // A run is divided into short periods. Returns each period's time and its longest write latency, or `None` if a
+    // write got no acknowledgement.
     let longest_waits = |row: &&Row| {
         row.runs[0].detail.plots.as_ref().map(|it| it.waits.clone()).unwrap_or_default()
     };

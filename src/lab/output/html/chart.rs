@@ -48,7 +48,6 @@ pub(super) enum Mark {
     Line(Pen),
     Dashed(Pen),
     Markers(Pen),
-    /// Hollow markers.
     HollowMarkers(Pen),
     /// A filled polygon.
     Area(Pen),

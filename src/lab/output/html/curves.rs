@@ -2,8 +2,7 @@
 //! against cluster size and traffic.
 //!
 //! A `Series` is the runs of one configuration (its `row`), with a label and a `Pen` (colour and marker). A write is
-//! *issued* when its client sends it. `HALF_WIDTH` is the size of a chart that fills half of the page's width. Each figure's
-//! function returns `None` if there is nothing to plot.
+//! *issued* when its client sends it. Each figure's function returns `None` if there is nothing to plot.
 
 use super::axis::Axis;
 use super::chart::{Chart, HALF_WIDTH, Mark, Pen};
@@ -144,7 +143,7 @@ pub(super) fn convergence_by_traffic(all_series: &[&Series<'_>]) -> Option<Figur
     })
 }
 
-/// Renders percentages over a logarithmic time axis as SVG. `x_title` and `y_title` are the axes' titles.
+/// Renders percentages over a logarithmic time axis as SVG.
 fn percent_over_time_svg(
     chart: &Chart,
     x_title: &'static str,
@@ -158,7 +157,7 @@ fn percent_over_time_svg(
 /// Adds a line with a few markers, staggered so that equal curves both stay visible.
 fn add_curve(chart: &mut Chart, pen: Pen, points: Vec<(f64, f64)>) {
     let marker_spacing = (points.len() / 4).max(1);
-    // There are 7 colours. Each shifts its markers by a different number of eighths of the spacing.
+    // The 7 colours start their markers at 1, 3, 5, 7, 2, 4 and 6 eighths of the spacing.
     let offset = marker_spacing * (1 + pen.0 * 2 % 7) / 8;
     let markers = points.iter().copied().skip(offset).step_by(marker_spacing).collect();
     chart.add(Mark::Line(pen), points);

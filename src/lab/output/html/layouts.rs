@@ -2,7 +2,7 @@
 //! and availability charts. The template `layouts.html` renders it.
 //!
 //! A `Panel` is the table of one mode, with a column for each layout. A column holds the layout's `Row` (its runs) and
-//! its `Footprint` (its costs and fault tolerance).
+//! its `Footprint` (its costs and fault tolerance). A footprint's `shape` is the numbers of shards and replicas.
 
 use super::axis::{Axis, tick};
 use super::chart::{Chart, HALF_WIDTH, Mark, Pen};
@@ -22,7 +22,7 @@ pub(super) struct LayoutComparison<'a> {
 pub(super) struct ModePanel<'a> {
     pub(super) name: String,
     pub(super) panel: Panel<'a>,
-    /// The name and pen of each column.
+    /// The legend: the name and pen of each column.
     pub(super) keys: Vec<(String, Pen)>,
     pub(super) figure: Option<Figure>,
 }
@@ -37,7 +37,7 @@ pub(super) struct PlacementMap {
     pub(super) replicas: Vec<(u16, usize)>,
 }
 
-/// Groups the rows that compare layouts by network profile and cluster size. `title_prefix` prefixes the titles if the page
+/// Groups the rows that compare layouts by network profile and cluster size. `title_prefix` is empty unless the page
 /// shows two comparisons, and `series` supplies each row's pen (colour and marker).
 pub(super) fn by_profile_and_size<'a>(
     title_prefix: &str,

@@ -1,8 +1,8 @@
 //! Performs one run of `compare --attach`, on a cluster that is already running.
 //!
-//! The run has one or two *phases*. In a phase, each peer gets a schedule of reads and writes (each a `Step`), executes
-//! it on its own clock, and records what it sees. The records are then collected, and converted to the clock of the
-//! *coordinator*, the member through which this process reaches the peers.
+//! The run has one or two *phases*. In a phase, each peer gets a schedule of *steps*, each a `GET` or `SET` with its
+//! time. The peer executes them on its own clock, and records what it sees. The records are then collected, and
+//! converted to the clock of the *coordinator*, the member through which this process reaches the peers.
 //!
 //! 1. The *load phase* issues the planned writes, and measures convergence and cost.
 //! 2. The *read phase*, if needed, writes fresh keys and reads them at other peers, to measure stale reads.
@@ -98,7 +98,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         let sharded_result =
             self.layout.map(|layout| self.evaluate_shards(layout, &recorder, &load));
         if sharded_result.is_some() {
-            // A partitioned cluster has final states only per shard, and those are in `sharded_result`.
+            // A partitioned cluster has final states only per shard, and `sharded_result` covers those.
             final_states.clear();
         }
 
@@ -113,8 +113,8 @@ impl<R: MemberRpc> Runner<'_, R> {
             .min(self.point.config.deadline);
         let (point, read_at) = (self.point, self.point.conditions.read_at);
         // Without `--read-at`, an unpartitioned cluster in eventual mode needs no read phase, because the arrival times
-        // already show which reads would be stale. Nor is there one if the experiment asks the user to make a node
-        // fail, which is what `failing_node_has_clients` means in an attached run.
+        // already show which reads would be stale. Nor does `compare failover` have one, in which the user makes a node
+        // fail. Only that experiment sets `failing_node_has_clients`.
         let needs_reads = (point.is_strong() || self.layout.is_some() || read_at.is_some())
             && !point.failing_node_has_clients;
         let (mut read_phase, mut read_phase_steps) = (Phase::default(), Vec::new());
@@ -187,8 +187,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         (plan, steps)
     }
 
-    /// Feeds the peers' records into `recorder`. Returns each peer's final state, and the *routes*: from which peer
-    /// each write first came to each other peer.
+    /// Feeds the peers' records into `recorder`. Returns each peer's final state, and the first deliveries: from which
+    /// peer each write first came to each other peer.
     ///
     /// The records come from other machines, so entries whose write or key number is out of range are ignored.
     fn feed_recorder(
@@ -347,7 +347,8 @@ impl<R: MemberRpc> Runner<'_, R> {
             if readers.len() > 1 {
                 readers.retain(|peer| peer != writer);
             }
-            // With `--read-at`, there is one read, soon after the write is likely to be acknowledged.
+            // With `--read-at`, there is one read, and its window is only as long as the write's latency. It thus comes
+            // soon after the write is likely to be acknowledged.
             let (read_count, read_window) =
                 if read_at.is_some() { (1, write_latency) } else { (READS_PER_WRITE, read_window) };
             for _ in 0..read_count {
@@ -508,7 +509,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         Ok(all)
     }
 
-    /// Fetches every live peer's records of a phase with this many `step_count`.
+    /// Fetches every live peer's records of a phase with this many steps.
     async fn collect_records(&self, step_count: usize) -> Result<ByPeer<Records>, AttachError> {
         // If the phase overrides further settings (`variation`), peers also record from where each write came, which
         // doubles their records.
@@ -527,9 +528,9 @@ impl<R: MemberRpc> Runner<'_, R> {
     }
 }
 
-/// Converts the peers' times to the coordinator's clock, counted from `start`. `offsets_before` and `offsets_after` are the offsets
-/// before and after the phase. Returns the sum of the two largest errors of an offset, which bounds the error of a time
-/// difference between any two peers.
+/// Converts the peers' times to the coordinator's clock, counted from `start`. The offsets were measured before and
+/// after the phase. Returns the sum of the two largest errors of an offset, which bounds the error of a time difference
+/// between any two peers.
 fn to_coordinator_times(
     records: &mut ByPeer<Records>,
     arrivals: &mut DotArrivals,

@@ -78,7 +78,7 @@ impl<'a, R: MemberRpc> Session<'a, R> {
         crate::text::make_names_unique(session.peers.iter_mut().map(|(id, name)| (*id, name)));
         session.peers.sort_by_key(|(id, name)| (*id != coordinator, name.clone()));
         // Ask every member once. Those that do not answer move from `peers` to `absent`, the highest number first, so
-        // that each removal leaves the remaining numbers valid.
+        // that each removal leaves the lower numbers valid.
         session.request_all(|_| Command::Describe).await?;
         let silent = std::mem::take(&mut *session.dropped_out.lock());
         session.absent = silent.keys().rev().map(|peer| session.peers.remove(*peer)).collect();

@@ -112,7 +112,7 @@ fn apply_load(
     let end = start + load.duration;
     thread::scope(|scope| {
         let clients = Vec::from_iter(clients.into_iter().enumerate().map(|(index, mut client)| {
-            // Each thread starts at another place in the sequence.
+            // Each thread starts at another position in the sequence.
             let pipelines = sequence.iter().cycle().skip(index * sequence.len() / threads);
             scope.spawn(move || client.replay(pipelines.take_while(|_| Instant::now() < end)))
         }));

@@ -84,7 +84,6 @@ impl Clients<'_> {
                 continue;
             };
             if rng.bool() {
-                // This counts the broadcast, and returns the next unused value.
                 let value = self.history.record_broadcast();
                 let body = json!({ "message": value });
                 self.requests.send(Operation::Broadcast(value), "broadcast", node, body);

@@ -140,8 +140,8 @@ impl<'a> Clients<'a> {
     /// Issues the writes, and waits until all nodes have them or the deadline has passed.
     async fn apply_load(&mut self, plan: &[PlannedWrite]) -> Result<(), Failure> {
         let is_behind = |clients: &Self, node| clients.readings.is_behind(node);
-        // `spacing` is the minimum gap between two writes, and `last_write_at` the time at which the previous one was due
-        // or, after a pause, issued.
+        // `spacing` is the minimum gap between two writes. `last_write_at` is when the previous write was due or, after
+        // a pause, issued.
         let (mut spacing, mut last_write_at) = (Duration::ZERO, Duration::ZERO);
         for write in plan {
             let due_at = (write.at + self.load_delay).max(last_write_at + spacing);
@@ -149,6 +149,7 @@ impl<'a> Clients<'a> {
                 self.handle_next_reply(due_at, is_behind).await?;
             }
             let now = self.now();
+            // Pause the load while a node is overloaded.
             if self.has_read_overdue_since(now) {
                 while self.has_read_overdue_since(now) {
                     self.handle_next_reply(self.now() + READ_WAIT_MAX, is_behind).await?;
@@ -239,8 +240,8 @@ impl<'a> Clients<'a> {
             Purpose::ReadAfterAck(write) => {
                 self.readings.record_read_after_ack(write, request.values_in_reply(reply)?)
             }
-            // Retry a poll that gets an error, until the errors have lasted for the timeout. After that, `values_in_reply` in
-            // the next arm fails the run.
+            // Retry a poll that gets an error, until the errors have lasted for the timeout. After that,
+            // `values_in_reply` in the next arm fails the run.
             Purpose::Poll
                 if is_error
                     && now < *polling.failing_since.get_or_insert(now) + self.requests.timeout =>

@@ -88,8 +88,7 @@ impl Readings {
         self.reads_after_ack.push(Read { after: Duration::ZERO, stale });
     }
 
-    /// Records that a poll of a node, which was `sent_at` earlier, has returned `values`. A write arrives when a poll
-    /// first returns it.
+    /// Records that a poll of a node has returned `values`. A write arrives when a poll first returns it.
     pub(super) fn record_poll(
         &mut self,
         node_index: usize,

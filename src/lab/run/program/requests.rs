@@ -13,7 +13,7 @@ use super::network::{Network, Reply};
 use super::processes::{Failure, excerpt};
 use crate::protocol::profile::topology::Graph;
 
-/// A request that was sent to a node. `T` is the client's own context for it.
+/// A request that was sent to a node. `T` says why the client sent it.
 #[derive(Clone, Copy)]
 pub(super) struct Request<T> {
     pub(super) purpose: T,
@@ -59,7 +59,8 @@ impl<'a, T> Requests<'a, T> {
         };
         let topology: BTreeMap<_, _> =
             nodes.clone().map(|node| (&names[node], neighbours(node))).collect();
-        // These requests need no context, so they have their own `Requests`, whose results are carried over.
+        // These requests have no `purpose`, so they get their own `Requests`, whose errors and warnings are carried
+        // over.
         let mut setup = Requests::new(network, timeout, remedy);
         setup
             .request_all("init", |node| json!({ "node_id": names[node], "node_ids": names }))

@@ -69,7 +69,7 @@ impl<T> Route<T> {
         }
         let delay = self.hedge_delay.limit(self.transfers.queue_delay(now));
         let is_silent_for = |pending: &PendingBatch<T>, delay| {
-            // A call that came back unexecuted (`returned_count`) counts as a reply too.
+            // A call that was returned unexecuted counts as a reply too.
             let has_no_reply =
                 (pending.unanswered_count, pending.returned_count) == (pending.calls.len(), 0);
             self.epoch.is_strong()
@@ -78,6 +78,7 @@ impl<T> Route<T> {
                 && pending.target.is_some_and(|(to, sent_at)| {
                     to != self.me
                         && now.since(sent_at) >= delay
+                        // A large batch that is probably still being transferred cannot have been answered yet.
                         && !(pending.bytes > LARGE_BYTES
                             && self.transfers.is_likely_in_transit(sent_at, now))
                 })

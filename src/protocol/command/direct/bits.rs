@@ -18,7 +18,7 @@ const BAD_TYPE: CommandError = CommandError::Text(
 /// The exclusive upper bound on bit offsets. As in Redis, it is the number of bits in a 512 MiB string.
 const OFFSET_END: u64 = 1 << 32;
 
-/// The position and type of an integer inside a string. `offset` counts bits, and `width` is the integer's width.
+/// The position and type of an integer inside a string. `offset` and `width` count bits.
 #[derive(Clone, Copy)]
 struct Bitfield {
     offset: usize,

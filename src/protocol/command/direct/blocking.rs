@@ -44,7 +44,7 @@ impl<'a> DryRun<'a> {
             Origin(0).into(),
         );
         cx.context.may_block = true;
-        // From here on, reads see the writes of the earlier commands.
+        // Staging lets reads see the writes of the earlier commands.
         cx.start_staging();
         Self(cx)
     }
@@ -81,8 +81,7 @@ impl<'a> DryRun<'a> {
         }
     }
 
-    /// Whether a key is absent after the commands tried so far. `stored_name` is its name in the store, which includes its
-    /// database.
+    /// Whether a key is absent after the commands tried so far. A stored name includes the key's database.
     pub(crate) fn is_absent(&mut self, stored_name: &[u8]) -> bool {
         let (database, name) = Database::split(stored_name);
         self.0.with_database(database, |cx| cx.kind(name).is_none())

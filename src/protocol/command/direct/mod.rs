@@ -111,6 +111,7 @@ fn perform(cx: &mut Execution<'_>, arguments: Arguments<'_>) -> Answer {
     }
     // Reset the keyspace events that an earlier command of a transaction or script may have set.
     cx.set_events("", "");
+    // `run.0` is the command's function.
     match run.0(cx, &CommandRequest { arguments, now: cx.now() }) {
         Ok(answer) => answer,
         Err(CommandError::Refused(refused)) => refused.into(),

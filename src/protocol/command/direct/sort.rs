@@ -10,8 +10,7 @@ use crate::protocol::model::cell::Content;
 use crate::protocol::model::role::{self, ListPosition};
 use crate::protocol::store::{Kind, Order};
 
-/// The options of `SORT`. `by_pattern` and `get_patterns` are patterns for `look_up`, `limit` is (offset, count), and `store` is the
-/// destination key.
+/// The options of `SORT`. The patterns are for `look_up`, and `limit` is (offset, count).
 #[derive(Default)]
 struct Options<'a> {
     by_pattern: Option<Argument<'a>>,

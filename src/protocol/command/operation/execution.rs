@@ -6,7 +6,7 @@
 //! - **Whole-key cells.** A key's *whole-key* cell is its string value, or the tombstone of a `DEL`. Either supersedes
 //!   all older cells of the key, whatever their field.
 //! - **Staging.** A single operation reads only the store. A transaction or script must also see its own earlier
-//!   writes. It calls `Execution::start_staging`, after which its reads see the store with those writes applied (`staging`).
+//!   writes. After `Execution::start_staging`, its reads see the store with those writes applied (`staging`).
 //! - **Causal context.** In eventual mode, each cell records which versions of it the writer had seen
 //!   (`CellWrite::seen`).
 //! - **Expired keys.** A key's *deadline* is its expiry time. An expired key's cells stay in the store until they are
@@ -38,7 +38,7 @@ use crate::protocol::store::{Extent, Kind, Limit, Reader, Store, VisibleKey};
 /// so even a short transaction could exhaust memory.
 const WRITTEN_BYTES_MAX: usize = 256 << 20;
 
-/// The context through which one task reads and writes keys.
+/// The handle through which one task reads and writes keys.
 pub(in crate::protocol::command) struct Execution<'a> {
     /// What the task needs to know besides its arguments, such as the selected database and the wire level.
     pub(in crate::protocol::command) context: Context,
@@ -142,8 +142,8 @@ impl<'a> Execution<'a> {
         (self.cells, answer)
     }
 
-    /// Returns the time from which relative TTLs are set and reported. In strong mode the task's own time may lag
-    /// behind real time, so the log entry's proposer can name a later one.
+    /// Returns the time from which relative TTLs are set and reported. In strong mode a task runs at the log's time
+    /// (`now`), which may lag behind real time, so the log entry's proposer can name a later one.
     pub(super) fn ttl_start(&self) -> WallTime {
         self.now.max(self.context.ttl_start)
     }
@@ -372,7 +372,7 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Calls `read` with a key's visible content. `read` must not call back into this context.
+    /// Calls `read` with a key's visible content. `read` must not call back into this `Execution`.
     #[inline]
     pub(in crate::protocol::command) fn read<T>(
         &self,
@@ -411,7 +411,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Writes one cell, and adds `replaced_dot`, the dot of the value that it replaces, to its causal context. A dot of
-    /// this task's own origin is left out, as in any value's context.
+    /// this task's own origin is left out, as in any value's causal context.
     #[inline]
     pub(in crate::protocol::command) fn put_replacing(
         &mut self,
@@ -498,11 +498,14 @@ impl<'a> Execution<'a> {
     ) -> (Key, Seen) {
         let (key, mut seen) =
             self.reader.prepare_write_at(key, field, content, self.origin(), self.now);
-        // If the key has expired, the context now says that its writer knew of expiries up to `self.now`. An end marker
-        // spares only the cells whose writers knew of expiries up to the marker's time, and that time can be later than
-        // `self.now` if the clocks of the key's earlier writers were ahead. Say `self.now` is 100 and the marker's time
-        // is 105. Another node that recreates the key from the same cells also writes a marker for 105, which could
-        // supersede this cell. So raise the context to 105.
+        // `expired_until` is the time up to which a cell's writer knew of the key's expiries. For an expired key,
+        // `prepare_write_at` has set it to `self.now`. An end marker supersedes the cells whose `expired_until` is
+        // below the marker's time, and the marker's time can be later than `self.now` if the clocks of the key's
+        // earlier writers were ahead.
+        //
+        // Suppose that `self.now` is 100 and this task's marker has the time 105. Another node that recreates the key
+        // from the same cells also writes a marker for 105, which could supersede this cell. So raise `expired_until`
+        // to 105.
         if seen.expired_until() > WallTime(0) {
             seen.insert_expired_until(end_marker_time_max);
         }
@@ -573,10 +576,10 @@ impl<'a> Execution<'a> {
             }
             Some((_, marker_time)) => {
                 self.end_marker_time_max = self.end_marker_time_max.max(marker_time);
-                // The key has expired, and needs an end marker. But if all members have agreed that the key may be
-                // purged, another member may have purged it and then written it anew. That member no longer knew of the
-                // expiry, so a normal marker would supersede its write. In that case write a *blank* marker, which
-                // supersedes nothing. The agreement already makes each member drop the key's old cells.
+                // The key has expired, and needs an end marker. But suppose that all members have agreed that the key
+                // may be purged, and that member B has purged it and then written it anew. B no longer knew of the
+                // expiry, so a normal marker would supersede B's write. So after such an agreement write a *blank*
+                // marker, which supersedes nothing. The agreement already makes each member drop the key's old cells.
                 let is_agreed_purgeable =
                     self.store.is_some_and(|store| store.is_agreed_purgeable(&stored_name));
                 return self.put_unhinted_tombstone(
@@ -590,13 +593,15 @@ impl<'a> Execution<'a> {
             }
             None => {}
         }
+        // This replica stores no deadline for the key, but another voter may. Use up the dot of that voter's end
+        // marker.
         if self.mode == Mode::Strong && is_first_write {
             self.put_unhinted_tombstone(key, role::filler_field());
         }
     }
 
-    /// Like [`Self::prepare_new_key`], but writes a whole-key tombstone. That also supersedes other nodes' concurrent
-    /// writes to the key, if their stamps are lower. Use it for values that cannot or need not merge with such writes.
+    /// Like `prepare_new_key`, but writes a whole-key tombstone. That also supersedes other nodes' concurrent writes to
+    /// the key, if their stamps are lower. Use it for values that cannot or need not merge with such writes.
     pub(in crate::protocol::command) fn replace_absent_key(&mut self, key: &[u8]) {
         if self.kind(key).is_none() {
             self.put_unhinted_tombstone(key, Field::whole_key());
@@ -629,7 +634,7 @@ impl<'a> Execution<'a> {
         had_ttl
     }
 
-    /// Removes the TTL of a key that has lost its last element.
+    /// Removes a key's TTL, even if the key has just lost its last element.
     pub(in crate::protocol::command) fn remove_any_ttl(&mut self, key: &[u8]) {
         // Without staging, the key still looks as before the removal, and `persist` removes its TTL. With staging it
         // already looks absent, so `persist` does nothing, and the leftover TTL is removed here.
@@ -642,9 +647,9 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Like `remove_any_ttl`, for a collection of `kind`. Concurrent writes can leave a key with cells of two types,
-    /// such as a set and a hash, of which clients see only one. Emptying that one would reveal the other, so in that
-    /// case this deletes the whole key instead.
+    /// Removes the TTL of a collection of `kind` that has lost its last element. Concurrent writes can leave a key with
+    /// cells of two types, such as a set and a hash, of which clients see only one. Emptying the visible one would
+    /// reveal the other, so in that case this deletes the whole key instead.
     pub(in crate::protocol::command) fn on_collection_emptied(&mut self, key: &[u8], kind: Kind) {
         if self.may_have_concurrent_writes()
             && self.read(key, |view| view.has_other_type_than(kind))

@@ -21,8 +21,8 @@ use crate::protocol::store::Kind;
 use super::Mode;
 use super::execution::SCANNED_MAX;
 
-/// How many random slots `RANDOMKEY` tries before it scans for the next slot with a key. A *slot* here is an index into
-/// the store's table of keys, and may be empty.
+/// How many random key ids `RANDOMKEY` tries before it scans for the next id with a key. A key id is an index into the
+/// store's table of keys, and may be unused.
 const RANDOM_DRAWS_MAX: usize = 1_000;
 
 /// The condition under which `EXPIRE` sets a TTL.
@@ -148,7 +148,7 @@ pub enum Keys<'a> {
         /// The error if the key exists and has the expected type.
         fault: Refused,
     },
-    /// WATCH: returns the [`Version`](super::Version) of each key.
+    /// WATCH: returns a hash of each key's visible cells, by which `EXEC` detects changes.
     Versions(#[serde(borrow)] Vec<Argument<'a>>),
 }
 
@@ -254,9 +254,9 @@ impl<'a> Keys<'a> {
             }),
             Self::Memory(key) => cx.read(key, |view| match view.kind() {
                 None => Answer::Nil,
-                // `is_staging` is true in a script or transaction. A script may write this answer into a key, so in
-                // strong mode every voter must get the same one. The real footprint differs between replicas, so use an
-                // upper bound that depends only on the visible cells.
+                // Staging means a script or transaction. A script may write this answer into a key, so in strong mode
+                // every voter must get the same one. The real footprint differs between replicas, so use an upper bound
+                // that depends only on the visible cells.
                 Some(_) if cx.mode() == Mode::Strong && cx.is_staging() => {
                     Answer::count(key.len() + view.portable_memory_usage())
                 }
@@ -399,7 +399,7 @@ impl KeyCopy {
 
 /// Executes `RANDOMKEY`.
 fn random_key(cx: &mut Execution<'_>) -> Answer {
-    // Outside a transaction or script (`is_staging`), try random slots of the store until one has a visible key.
+    // Outside a transaction or script, try random key ids until one has a visible key.
     if !cx.is_staging()
         && let Some(store) = cx.store()
     {
@@ -417,14 +417,14 @@ fn random_key(cx: &mut Execution<'_>) -> Answer {
                 return Answer::bulk(name);
             }
         }
-        // Very few slots have a visible key, so take the next one from a random start.
+        // Very few ids have a visible key, so take the next one from a random start.
         let first_id = cx.random_below(store.key_id_count());
         return Answer::bulk_or_nil(
             (first_id..store.key_id_count()).chain(0..first_id).find_map(name_of),
         );
     }
-    // Slots cannot be used in a transaction or script. Its own new keys may not be in the store yet. And every voter
-    // runs it, but has its keys in other slots, so the voters would pick different keys and use up different amounts of
+    // Key ids cannot be used in a transaction or script. Its own new keys may not be in the store yet. And every voter
+    // runs it, but has other ids for its keys, so the voters would pick different keys and use up different amounts of
     // random numbers. Instead, use one random number as an index into the sorted names.
     let mut keys = Vec::new();
     cx.each_key(|key, _| keys.push(key.to_vec()));

@@ -1,16 +1,15 @@
 //! List operations.
 //!
-//! Each element is a cell whose field is its *place* (`ListPosition`), and a list is sorted by place. A place consists
-//! of a number, the origin that pushed the element, and an index that orders the elements of that push. That index is
-//! unrelated to the *list index* of commands such as `LINDEX`.
+//! Each element is a cell whose field is its *position* (`ListPosition`), and a list is sorted by position. A position
+//! consists of a number, the origin that pushed the element, and an index that orders the elements of that push. That
+//! index is unrelated to the *list index* of commands such as `LINDEX`.
 //!
 //! A push takes a number beyond all visible ones at that end of the list. If nodes A and B push concurrently, they may
 //! take the same number, but their origins differ. So their elements end up side by side, in the order of the origins,
 //! and none is lost. Commands that write by list index need strong mode, where all replicas see one order.
 //!
-//! An import or a restore (`Context::is_copy`) writes a *copy* of a list from elsewhere. The places of a copy depend
-//! only on its elements, and not on the writer. So if two nodes import the same list, they write the same cells, which
-//! merge into one list.
+//! An import or a restore (`Context::is_copy`) writes an *imported* list. Its positions depend only on its elements,
+//! and not on the writer. So if two nodes import the same list, they write the same cells, which merge into one list.
 
 use std::collections::BTreeMap;
 
@@ -34,11 +33,11 @@ const SPACING: i64 = 1 << 20;
 /// The minimum gap between renumbered elements. It leaves room for eight more insertions at any spot.
 const RENUMBERED_SPACING_MIN: i64 = 1 << 8;
 
-/// The origin in the places of a copy. No real writer has it.
+/// The origin in the positions of an imported list. No real writer has it.
 const IMPORT_ORIGIN: Origin = Origin(0);
 
-/// The elements of a copy form *blocks*, within which they have the same number and differ in their index. A block ends
-/// at this many elements or bytes, because an insertion into it has to renumber the rest of the block.
+/// The elements of an imported list form *blocks*, within which they have the same number and differ in their index. A
+/// block ends at this many elements or bytes, because an insertion into it has to renumber the rest of the block.
 const IMPORT_BLOCK_ELEMENTS_MAX: u32 = 500;
 const IMPORT_BLOCK_BYTES_MAX: usize = 1 << 20;
 
@@ -265,8 +264,8 @@ fn next_push_number(view: VisibleKey<'_>, end: End) -> i64 {
         End::Left => elements.next(),
         End::Right => elements.next_back(),
     };
-    // The first `LPUSH` takes a negative number, so that a place's sign shows which end was pushed to. Keyspace events
-    // use it to tell `lpush` from `rpush`.
+    // The first `LPUSH` takes a negative number, so that a position's sign shows which end was pushed to. Keyspace
+    // events use it to tell `lpush` from `rpush`.
     let first_number = if end == End::Left { -SPACING } else { 0 };
     outermost.map_or(first_number, |(position, _)| next_number_towards(position.number, end))
 }
@@ -312,15 +311,15 @@ fn push(
     Ok(old_length + elements.len())
 }
 
-/// Appends elements of a copy, at places that do not depend on how the copy is divided into pushes. `next_number` is
-/// the number that a push at the list's end would take.
+/// Appends elements of an imported list, at positions that do not depend on how the import is divided into pushes.
+/// `next_number` is the number that a push at the list's end would take.
 fn append_imported(
     cx: &mut Execution<'_>,
     key: &[u8],
     elements: &[Argument<'_>],
     next_number: i64,
 ) {
-    // If the list ends with a block of the copy, continue that block: get its number, next index and size.
+    // If the list ends with an imported block, continue that block: get its number, next index and size.
     let last_block = cx.read(key, |view| {
         let (last, _) = view
             .list_elements()
@@ -447,7 +446,7 @@ fn insert(
         let mut moved = Vec::new();
         for (position, element) in elements {
             // See whether this element can keep its number, if the new and the moved elements are spread evenly between
-            // the left neighbour and it.
+            // the left neighbour and it. They are `moved.len() + 1` elements, and so need one more gap than that.
             let gap = position.number.saturating_sub(left_number) / (moved.len() as i64 + 2);
             if gap >= RENUMBERED_SPACING_MIN || gap > 0 && moved.is_empty() {
                 return (left_number, gap, moved);
@@ -457,7 +456,7 @@ fn insert(
         // All following elements move, so there is unlimited room.
         (left_number, SPACING, moved)
     });
-    // If an element moves into a place that another one vacates, its value replaces the tombstone.
+    // If an element moves into a position that another one vacates, its value replaces the tombstone.
     let mut new_cells: BTreeMap<_, _> =
         moved.iter().map(|(position, _)| (*position, Content::Tombstone)).collect();
     let elements = moved.into_iter().map(|(_, element)| element);

@@ -8,9 +8,10 @@
 //! Invariants:
 //! - The cells that an operation writes depend only on its arguments, the visible cells and the wire level. They never
 //!   depend on tombstones, which a replica may have collected already. In strong mode they do not depend on the
-//!   executing node either. There are two exceptions. When a write creates a key, one of its cells depends on whether
-//!   the replica has already purged an expired key of that name (`Execution::prepare_new_key`). And eventual mode uses
-//!   the replica's own history for causal contexts and list positions.
+//!   executing node either. There are two exceptions:
+//!   - When a write creates a key, one of its cells depends on whether the replica has already purged an expired key of
+//!     that name (`Execution::prepare_new_key`).
+//!   - Eventual mode uses the replica's own history for causal contexts and list positions.
 //! - Answers follow the same rule, except for those that show how a replica stores its keys: `SCAN`, `KEYS`,
 //!   `RANDOMKEY` and `MEMORY USAGE`. Scripts, which could write such an answer into a key, get reproducible versions of
 //!   them.
@@ -40,6 +41,8 @@
 //! | `Inside` | A subcommand of `OBJECT` |
 //! | `Refused::TooLong`, `Refused::TooMuch` | A write is too large; a reply is too large |
 //! | `Answer::Misread` | An error reply with any text |
+//! | `Version` | The hash of a key's visible cells, by which `WATCH` detects changes |
+//! | `look` | A dry run of an operation |
 
 mod answer;
 mod events;
@@ -127,7 +130,7 @@ pub enum Operation<'a> {
     Sorted(#[serde(borrow)] Sorted<'a>),
     /// A transaction: several operations that execute without others in between.
     Batch {
-        /// The keys that must be unchanged, with their versions from when the client began to watch them.
+        /// The keys that must be unchanged, with their `WATCH` hashes from when the client began to watch them.
         #[serde(borrow)]
         watched: Vec<(Argument<'a>, Version)>,
         /// The operations, none of them a batch.
@@ -474,11 +477,11 @@ pub(super) fn perform_in_any_mode(
     }
 }
 
-/// Executes the steps of a transaction in order. As in Redis, a refused step changes nothing and the others still run.
-/// Once the transaction has written too much, its further writes are refused (`TooLong`). If one answer or all of them
-/// together are too large, the whole transaction is refused (`TooMuch`).
+/// Executes the commands of a transaction in order. As in Redis, a refused command changes nothing and the others still
+/// run. Once the transaction has written too much, its further writes are refused (`TooLong`). If one answer or all of
+/// them together are too large, the whole transaction is refused (`TooMuch`).
 ///
-/// Each item is the step's operation (if it has one), whether it writes, and the function that executes it.
+/// Each item is the command's operation (if it has one), whether it writes, and the function that executes it.
 pub(super) fn perform_transaction<'s>(
     cx: &mut Execution<'_>,
     commands: impl ExactSizeIterator<

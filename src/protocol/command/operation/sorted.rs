@@ -325,8 +325,8 @@ impl<'a> Sorted<'a> {
             last_score = Some(new_score);
             new_count += usize::from(old_score.is_none());
             changed_count += usize::from(old_score != Some(new_score));
-            // If concurrent writes are possible (`may_have_concurrent_writes`), write even an unchanged score. It then gets a new
-            // stamp, and wins over an older score that another node has written but this one has not seen yet.
+            // If concurrent writes are possible, write even an unchanged score. It then gets a new stamp, and wins over
+            // an older score that another node has written but this one has not seen yet.
             if old_score != Some(new_score) || cx.may_have_concurrent_writes() {
                 new_scores.insert(name, new_score);
             }
@@ -383,7 +383,8 @@ impl<'a> Members<'a> {
         self.0.as_ref().map_or(0, Ordered::len)
     }
 
-    /// Counts the members before a point in the order: `edge` locates that point among the members with `score`.
+    /// Counts the members before a point in the order. `edge` locates that point among the members with `score`: before
+    /// them all (`First`), after them all (`Last`), just before a name (`At`) or just after it (`After`).
     fn count_before(&self, score: f64, edge: ScoreEdge<'_>) -> usize {
         self.0.as_ref().map_or(0, |members| members.count_before_score(score, edge))
     }

@@ -409,8 +409,8 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
         // `old_total_fits`.
         let old_total = view.counter_total();
         let before = match (old_total, cx.mode()) {
-            // Concurrent increments may have pushed the exact sum beyond 64 bits, where clients see a clamped value.
-            // Eventual mode continues from the exact sum, and strong mode from the clamped value.
+            // Concurrent increments may have pushed the exact total beyond 64 bits, where clients see a clamped value.
+            // Eventual mode continues from the exact total, and strong mode from the clamped value.
             (Some(total), Mode::Eventual) => Some(total),
             (Some(total), Mode::Strong) => Some(clamp_counter(total).into()),
             (None, _) => view.text().map_or(Some(0), |text| integer(&text)).map(i128::from),
@@ -429,9 +429,9 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     if new_total != after.into() && moves_away_from_zero {
         return Err(Refused::Overflow);
     }
-    // Compute this origin's new count, or `None` if it would overflow. A count records the stamp at which it began, and
-    // an existing one keeps that stamp. If the old count began before the last `SET`, that `SET` has superseded it.
-    // `own_count` is then `None`, and a new count starts.
+    // Compute this origin's new count, or `None` if it would overflow. A count is an amount and the stamp of its first
+    // increment. An existing count keeps that start stamp, and a new one (`None`) starts at this write. If the old
+    // count began before the last `SET`, that `SET` has superseded it, so `own_count` is `None`.
     let new_count = own_count.map_or(Some((by, None)), |(amount, start_stamp)| {
         Some((amount.checked_add(by)?, Some(start_stamp)))
     });
@@ -439,7 +439,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     // bits, or if the wire level requires it:
     // - Below level 23, the log never writes counts.
     // - At level 23, it writes them only to a key that already has some, so that `old_total_fits` is not `None`.
-    // - From level 24, where `may_have_concurrent_writes` is true, it writes a key's first count too.
+    // - From level 24, where concurrent writes are possible, it writes a key's first count too.
     let may_write_count = old_total_fits.unwrap_or(cx.may_have_concurrent_writes())
         && new_count.is_some()
         && cx.context.level >= Some(LEVEL_23);

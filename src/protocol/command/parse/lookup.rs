@@ -71,12 +71,12 @@ enum Entry {
     Refused(Refusal),
 }
 
-/// The size of the hash table, which uses linear probing. At about a quarter full, nearly every name is found at its
-/// first slot.
+/// The size of the hash table, which uses linear probing. At about a quarter full, nearly every name is found in its
+/// first bucket.
 const BUCKETS: usize = 1024;
 
-/// The hash table. A slot holds 0 if it is empty, and otherwise one plus a command's *position*: its index in the
-/// concatenation of `SUPPORTED` (the supported commands) and `NOT_YET` (the unsupported ones).
+/// The hash table. A bucket holds 0 if it is empty, and otherwise one plus a command's *position*: its index in the
+/// concatenation of `SUPPORTED` and `NOT_YET` (the unsupported commands).
 static INDEX: [u16; BUCKETS] = build_index();
 
 const fn build_index() -> [u16; BUCKETS] {
@@ -113,7 +113,7 @@ const fn hash(name: &[u8]) -> usize {
         | (name[length / 2] as u64) << 16
         | (name[length - 1] as u64) << 24
         | (name[length.saturating_sub(2)] as u64) << 32;
-    // Setting bit 0x20 lowercases a letter. The multiplication is Fibonacci hashing, whose top bits select the slot.
+    // Setting bit 0x20 lowercases a letter. The multiplication is Fibonacci hashing, whose top bits select the bucket.
     let signature = (letters | 0x20_2020_2020) | (length as u64) << 40;
     (signature.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - BUCKETS.ilog2())) as usize
 }

@@ -31,7 +31,7 @@ use Group::{
     Bits, Connection, Generic, Hash, List, Own, Pubsub, Server, Set, Sorted, Text, Together,
 };
 
-// Common combinations of flags. `MEMORY` stands for `DENYOOM`: the command is refused at the memory limit.
+// Common combinations of flags. A command with `DENYOOM` is refused at the memory limit.
 const READ: Flags = Flags::READONLY;
 const READ_FAST: Flags = Flags::READONLY.and(Flags::FAST);
 const WRITE: Flags = Flags::WRITE;

@@ -17,8 +17,9 @@
 //! - It normally starts in a reused interpreter, which is faster than creating one. But that interpreter's heap
 //!   differs between replicas, and most surcharges depend on the heap. So such a run, a *trial*, has much lower
 //!   limits. If it exceeds them, the script starts again in a fresh interpreter, where the real limits apply.
-//! - The meter at first only estimates the work inside instructions (`Pass::Estimated`). If its estimate is too
-//!   high, the script starts again, and the meter measures that work (`Pass::Exact`).
+//! - The meter has three modes, called *passes*. At wire level 21 it is off (`Pass::Unmetered`). Otherwise it at first
+//!   only estimates the work inside instructions (`Pass::Estimated`). If its estimate is too high, the script starts
+//!   again, and the meter measures that work (`Pass::Exact`).
 
 use std::cell::{Cell, RefCell};
 
@@ -35,8 +36,8 @@ pub(super) const WORK_MAX: u64 = 100_000_000;
 /// The instructions that the sandbox may spend on *sampling*, in addition to `WORK_MAX`.
 ///
 /// A single assignment to a table can make Lua rehash the whole table, which counts as one instruction. To detect that,
-/// `tables.lua` inspects the table after some of a script's assignments. If it finds a rehash, it loops over the
-/// table's keys, only to use up two instructions of this allowance for each.
+/// `tables.lua` inspects the table after some of a script's assignments. If it finds a rehash, it makes the script pay
+/// for it: it runs an idle loop over the table's keys, which uses two instructions of this allowance per key.
 const SAMPLING_INSTRUCTIONS_MAX: u64 = 30_000_000;
 
 /// The memory that a script may use.
@@ -69,7 +70,9 @@ const REPLY_ELEMENT_WORK: u64 = 10;
 const UNGUARDED_BYTES_MAX: usize = 4 << 10;
 
 // The limits of a trial. A run within them stays below every limit of a fresh interpreter and below its first garbage
-// collection, so both give the same result. The assertion below checks that.
+// collection, so both give the same result. The assertion below checks that. Its sum is the most work that a fresh
+// interpreter could count for such a run: the instructions with their highest surcharge, the charges, the traversals
+// and the heap's growth.
 
 /// How much a trial may allocate.
 pub(super) const TRIAL_BYTES_MAX: usize = 512 << 10;
@@ -316,8 +319,8 @@ impl Budget {
             return Ok(());
         }
         let bound_by_instructions = self.instructions.get() / INSTRUCTIONS_PER_TRAVERSED_UNIT;
-        // `largest_allocation_bytes` leaves out the tables that were built from commands' replies (`build_values`). Account
-        // for those by the length of the longest one.
+        // `largest_allocation_bytes` leaves out the tables that were built from commands' replies (`build_values`).
+        // Account for the longest of those at 4 bytes per element.
         let largest_table_bytes =
             self.largest_allocation_bytes.get().max(4 * self.longest_list_len.get());
         let bound_by_size = (largest_table_bytes / TRAVERSED_BYTES_PER_UNIT) as u64;
@@ -336,8 +339,8 @@ impl Budget {
     /// Runs `build`, which creates Lua values for the script from `bytes` bytes of input, such as a command's reply.
     ///
     /// The next tick does not count their memory as heap growth. Otherwise a reply with many small strings would look
-    /// like one large allocation, and make all later instructions expensive. Only the length of the longest string
-    /// among them, `longest_string_bytes`, counts towards `largest_allocation_bytes`.
+    /// like one large allocation, and make all later instructions expensive. Only the longest string among them counts
+    /// towards `largest_allocation_bytes`.
     pub(super) fn build_values<T>(
         &self,
         lua: &Lua,
@@ -373,6 +376,7 @@ impl Budget {
             };
         }
         self.instructions.set(self.instructions.get() + u64::from(TICK_INSTRUCTIONS));
+        // Let the meter update its estimate. That is charged no work, but may end an estimated pass.
         self.charge_metered(|meter| {
             meter.tick();
             0
@@ -384,8 +388,8 @@ impl Budget {
         let heap_bytes = lua.used_memory();
         let growth_bytes = heap_bytes.saturating_sub(self.heap_bytes_at_last_tick.get());
         self.largest_allocation_bytes.set(self.largest_allocation_bytes.get().max(growth_bytes));
-        // The surcharge per instruction is lower if the meter runs. The meter charges for long strings itself, and the
-        // calls that report to it are counted as instructions too.
+        // The surcharge per instruction is lower in a metered pass, for two reasons: the meter charges for long strings
+        // itself, and the script's calls that report to the meter already count as instructions.
         let surcharge_bytes_per_unit = match self.pass {
             Pass::Unmetered => SURCHARGE_BYTES_PER_UNIT,
             Pass::Estimated => 2 * SURCHARGE_BYTES_PER_UNIT,
@@ -409,9 +413,9 @@ impl Budget {
             self.meter.borrow().wants_gc((heap_bytes / BYTES_PER_UNIT) as u64);
         if heap_bytes >= self.next_collection_bytes.get() || has_many_collisions {
             // Garbage must be collected only here, at points that are the same at every replica. But a full collection
-            // restarts Lua's automatic collector, so stop that again after each one. `forget_collected` may run a
-            // second collection, to update the meter's list of colliding strings, and `forgetting_work` is the cost of
-            // that update.
+            // restarts Lua's automatic collector, so `gc_stop` follows each one. There may be two: `forget_collected`
+            // removes the freed strings from the meter's list of colliding strings, and may collect again. Its cost,
+            // `forgetting_work`, is charged in advance.
             self.charge_metered(|meter| meter.forgetting_work())?;
             lua.gc_collect()?;
             lua.gc_stop();

@@ -137,6 +137,7 @@ pub(super) fn to_lua(lua: &Lua, answer: &Answer, is_resp3: bool) -> mlua::Result
         Answer::Integer(number) => Ok(Value::Number(*number as f64)),
         Answer::Bulk(bytes) => text(bytes),
         Answer::Double(number) if is_resp3 => tagged("double", Value::Number(*number)),
+        // `score` formats a double as Redis does.
         Answer::Double(number) => text(score(*number).as_bytes()),
         Answer::Map(flat) if is_resp3 => tagged(
             "map",

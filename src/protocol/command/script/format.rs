@@ -13,7 +13,7 @@ use super::portable::{LONG_LIMIT, long};
 /// The work charged to the script's budget for one conversion.
 const CONVERSION_WORK: u64 = 40;
 
-/// The digits after the point, or for `%g` the significant digits, without a precision.
+/// The precision if none is given: the digits after the point, or for `%g` the significant digits.
 const DEFAULT_PRECISION: usize = 6;
 
 const FLAGS: &[u8] = b"-+ #0";

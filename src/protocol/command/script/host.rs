@@ -1,8 +1,8 @@
 //! The `redis` library of Lua scripts, and a deterministic `math.random`.
 //!
 //! `Host` executes the commands that a script calls. It charges each to the script's budget as *work*, whose unit is
-//! about one Lua instruction. `Budget::charge` applies at every wire level. `Budget::meter` adds the charges that came
-//! with level 22, and does nothing below that level.
+//! about one Lua instruction. `Budget::charge` applies at every wire level. `Budget::charge_metered` adds the charges
+//! that came with level 22, and does nothing below that level.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -27,8 +27,8 @@ use crate::protocol::store::Kind;
 const COMMAND_WORK: u64 = 100;
 const CELL_WORK: u64 = 100;
 
-/// The work charged from wire level 22 for each argument of a command, and for each element that one of the `COMBINING_PREFIXES`
-/// commands reads.
+/// The work charged from wire level 22 for each argument of a command, and for each element that a command such as
+/// `SUNION` reads (see `COMBINING_PREFIXES`).
 const ARGUMENT_WORK: u64 = 5;
 const COMBINED_ELEMENT_WORK: u64 = 30;
 
@@ -232,9 +232,9 @@ impl<'h, 'd> Host<'h, 'd> {
         if let Some(refusal) = self.refusal_text(&call) {
             return Ok(error_reply(refusal));
         }
-        // A `Step` is what a shard executes for a command. There is none for a command that is not about keys, and the
-        // filter discards it for one that Redis bans from scripts. Both kinds go to `execute_keyless`, which executes a
-        // few commands and refuses the rest.
+        // A `Step` is what a shard executes for a command. A command that is not about keys has none, and the filter
+        // discards the `Step` of a command that Redis bans from scripts. Both kinds of command go to `execute_keyless`,
+        // which executes a few and refuses the rest.
         let answer =
             match call.step(self.cx.now(), None).filter(|_| !command.flags.has(Flags::NOSCRIPT)) {
                 Some(Ok(step)) => self.execute_on_keys(&call, &step)?,
@@ -273,6 +273,7 @@ impl<'h, 'd> Host<'h, 'd> {
             && !self.invocation.allows_oom
         {
             Some("OOM command not allowed when used memory > 'maxmemory'.")
+            // In a partitioned cluster, `context.slots` is the range of hash slots of this shard.
         } else if context.slots.is_some_and(has_key_outside_shard) {
             Some(
                 "ERR Script attempted to access a non local key in a cluster node: give its keys one hash tag and pass one in KEYS",

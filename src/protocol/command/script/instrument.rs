@@ -20,8 +20,8 @@
 //! | `#t` | `#sized(t)` | Supplies the length of a lazy list | Exact |
 //!
 //! A *lazy list* is a table whose elements are created only when they are read (`lazy.rs`). The guard `key` refuses
-//! keys that would make replicas differ. Given the table too, it checks some of the stores, and charges for the times
-//! that Lua has rebuilt that table (`tables.lua`).
+//! keys that would make replicas differ. If it gets the table too, it *samples* it: after some of the assignments, it
+//! checks whether Lua has rehashed the table, and charges for that (`tables.lua`).
 //!
 //! The rewriter is a recursive-descent reader that finds expressions without parsing statements, and accepts any input.
 //! It records its edits by token position, and `output` applies them. Line numbers stay the same.
@@ -50,7 +50,7 @@ pub(super) struct Instrumented {
 pub(super) struct Cost {
     /// The compiler's work beyond reading the source. One part is hash collisions among constants. The other is
     /// quadratic in the number of `and`, `or`, `elseif` and `break`: Lua keeps their pending jumps in linked lists, and
-    /// walks to the end of a list to append one. So the nth in a list costs n.
+    /// walks to the end of a list to append one. So appending the nth jump costs n.
     pub(super) compile_work: u64,
     /// The most hidden work that one of the source's constants can cause in a single instruction.
     pub(super) hidden_work_max: u64,

@@ -12,7 +12,7 @@
 //!    garbage early if many strings collide, which shortens their chains.
 //!
 //! All replicas must charge the same, so nothing here depends on the allocator or on earlier scripts. The exception is
-//! which strings such a garbage collection frees. That is safe, because an exact pass always has a fresh interpreter.
+//! which strings an early garbage collection frees. That is safe, because an exact pass always has a fresh interpreter.
 
 use std::rc::Rc;
 
@@ -26,7 +26,8 @@ use super::convert;
 const ESTIMATE_MAX: u64 = 50_000_000;
 
 /// The work of collisions counts this many times in the estimate, so that a script with many collisions restarts early.
-/// That helps the script: the work of the estimated pass counts against the budget of the exact pass.
+/// An early restart helps the script, because the work of the estimated pass counts against the budget of the exact
+/// pass.
 const COLLISION_WEIGHT: u64 = 8;
 
 /// The estimate ignores this much hidden work in each instruction.
@@ -181,8 +182,8 @@ impl Meter {
         self.hidden_work_max.saturating_sub(HIDDEN_WORK_IGNORED) * u64::from(TICK_INSTRUCTIONS)
     }
 
-    /// Whether an exact pass should collect garbage now, which may shorten the hash chains. `gc_work` is what
-    /// that would cost. Collisions must have cost more than twice as much since the last collection, and more than
+    /// Whether an exact pass should collect garbage now, which may shorten the hash chains. `gc_work` is what the
+    /// collection would cost. Since the last one, collisions must have cost more than twice `gc_work`, and more than
     /// `gc_threshold`.
     pub(super) fn wants_gc(&self, gc_work: u64) -> bool {
         self.is_exact && self.collision_work > self.gc_threshold.max(2 * gc_work)

@@ -96,8 +96,8 @@ pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
 }
 
 /// Hashes the result, memory and work of `known.lua` in this build. That script has the expressions whose results could
-/// differ between platforms, so builds with different fingerprints must not run the same scripts. Returns 0 if the
-/// script fails.
+/// differ between platforms, so builds with different hashes must not run the same scripts. Returns 0 if the script
+/// fails.
 pub(crate) fn self_test_hash() -> u64 {
     let Ok(script) = Script::compile(include_bytes!("known.lua")) else { return 0 };
     let (sha, code, keys, arguments) =

@@ -73,8 +73,8 @@ struct Runtime {
     launch: Function,
     /// The sandbox's function that clears the state which `meter.lua` keeps for a run. `None` without the meter.
     reset_meter: Option<Function>,
-    /// Compiled scripts by SHA-1. They are kept in Lua's registry, and not as `Function`s. mlua has only a few thousand
-    /// references for such values, and the arguments of the commands that a script calls need them too.
+    /// Compiled scripts by SHA-1. They are kept in Lua's registry, because each `Function` would use one of mlua's few
+    /// thousand references to Lua values. The arguments of the commands that a script calls need those references too.
     compiled: BTreeMap<String, (RegistryKey, Cost)>,
     /// The interpreter's heap size after its last garbage collection.
     heap_bytes_after_gc: usize,
@@ -156,7 +156,7 @@ pub(super) fn run_self_test(
     cx: &mut Execution<'_>,
     invocation: &Invocation<'_>,
 ) -> Option<(Answer, usize, u64)> {
-    // Run as at wire level 22, so that the fingerprints of different releases are comparable.
+    // Run as at wire level 22, so that the hashes of different releases are comparable.
     let (samples_tables, is_trial, earlier_work) = (false, false, 0);
     let mut runtime = Runtime::new(Pass::Estimated, samples_tables).ok()?;
     let ScriptResult::Answered(answer) = runtime.run(cx, invocation, is_trial, earlier_work) else {
@@ -560,8 +560,8 @@ impl Runtime {
             self.lua.gc_stop();
             self.heap_bytes_after_gc = self.lua.used_memory();
         }
-        // What survives a garbage collection includes the cache of compiled scripts. Start over once that leaves too
-        // little room for trials.
+        // The cache of compiled scripts survives a garbage collection. Drop the interpreter once the surviving heap
+        // leaves too little room for trials.
         (self.heap_bytes_after_gc < REUSED_HEAP_BYTES_MAX / 2).then_some(self)
     }
 }

@@ -38,8 +38,8 @@ struct PatternMatch {
     captures: Vec<Capture>,
 }
 
-/// The arguments of `find` and `match`: text, pattern, start position and the `plain` flag. `Text` is a string argument
-/// that may be given as a number.
+/// The arguments of `find` and `match`: text, pattern, start position and the `plain` flag. A `StringArgument` may be
+/// given as a number.
 type Arguments = (StringArgument, StringArgument, Option<f64>, Value);
 
 /// Adds `find`, `match`, `gsub` and `seek` to `native`, the table of Rust functions for the sandbox. `prelude.lua`

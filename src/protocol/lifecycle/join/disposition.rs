@@ -355,13 +355,15 @@ impl<'a> KeySides<'a> {
         let (state, count_start) =
             (self.join.state, role::superseding_threshold(Role::Count, stamp, &cell.content));
         // `count_start` is the stamp of the count's first version. This replica has all of the origin's dots up to
-        // `seq`. If a stored cell among them has that stamp or a later one, the first version was among them too.
+        // `seq`. If a stored cell among them has the stamp `count_start` or a later one, the first version was among
+        // them too.
         let has_seen_first_version = || {
             let seq = state.vector().origin(dot.origin)?.dense();
             Some(state.store().last_stamp_up_to(Dot { seq, ..dot })? >= count_start)
         };
-        // The count is new here, although an earlier version was seen. No stored cell explains why that version is
-        // gone, and the peer has not seen all the deletes that were collected here.
+        // All of these must be true. This version of the count is new here, although an earlier version was seen. No
+        // stored cell explains why the earlier version is gone. And the peer has not seen all the deletes that were
+        // collected here.
         is_live_count(cell)
             && role::origin_in_field(&cell.key, &cell.field) == Some(dot.origin)
             && !state.causal_context().contains(dot)

@@ -26,8 +26,8 @@ use crate::protocol::wire::member::{Clearance, Handshake};
 use crate::protocol::wire::switch::Start;
 
 impl Roster {
-    /// Decides a peer's clearance from its handshake. `peer_covers_horizon` says whether the peer has all dots up to this
-    /// node's horizon.
+    /// Decides a peer's clearance from its handshake. `peer_covers_horizon` says whether the peer has all dots up to
+    /// this node's horizon.
     pub(crate) fn clearance(
         &self,
         peer: NodeId,
@@ -118,8 +118,8 @@ impl Roster {
         let retries_tie = is_tie && gossip.record_counter_tie(peer);
         // Once this node's entry says that it has left, every peer that has the entry answers `Unknown`. That is
         // expected, and a rewrite would do harm. Such a peer accepts nothing from this node but the entry in its
-        // handshake, and each rewrite takes a new dot. If the peer missed one of them, the gap would never be filled,
-        // and the peer could never confirm that it has all of this node's writes.
+        // handshake, and each rewrite takes a new dot. If the peer missed one of those dots, the gap would never be
+        // filled, and the peer could never confirm that it has all of this node's writes.
         let has_announced_leave = self.is_leaving && own_stamp.is_some();
         !has_announced_leave && (own_stamp.is_none_or(is_outdated) || retries_tie)
     }

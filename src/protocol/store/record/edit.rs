@@ -15,8 +15,8 @@
 //!   whole key, such as its expiry time. The *elements* follow, sorted by name. They are the cells of the value, such
 //!   as a hash's fields.
 //!
-//! A cell's `Role` says what it is for, for example a hash field or one origin's count of a counter. `CausalContext` is a
-//! cell's causal context, and `Packer` a byte buffer with methods for encoding.
+//! A cell's `Role` says what it is for, for example a hash field or one origin's count of a counter. A `Packer` is a
+//! byte buffer with methods for encoding.
 
 use std::ops::Range;
 
@@ -106,7 +106,7 @@ pub(in crate::protocol::store) fn pack(
     if entry.key.is_reserved() {
         return false;
     }
-    // `whole_key_cell` is the cell with the empty field: a string, or the tombstone of a deleted key.
+    // The whole-key cell has the empty field: it is a string, or the tombstone of a deleted key.
     let whole_key_cell = entry.whole_key_cell.as_ref();
     let Some(fields) = &entry.fields else {
         return whole_key_cell.is_some_and(|it| {
@@ -192,8 +192,8 @@ impl<'a> Editor<'a> {
         RawRecord(self.bytes).open()
     }
 
-    /// Whether the table can take this cell and stay within its limits. `search_result` is the result of `Record::search` for
-    /// the cell's name: `Ok` if the cell replaces another, and `Err` if it is new.
+    /// Whether the table can take this cell and stay within its limits. `search_result` comes from `Record::search` for
+    /// the cell's field: `Ok` if the cell replaces another, and `Err` if it is new.
     #[inline]
     pub(in crate::protocol::store) fn admits(
         &self,
@@ -225,8 +225,8 @@ impl<'a> Editor<'a> {
         }
     }
 
-    /// Replaces or adds a cell that the table admits. `search_result` is `Ok` with the directory index of the cell to replace,
-    /// or `Err` with the index at which to insert.
+    /// Replaces or adds a cell that the table admits. `search_result` is `Ok` with the directory index of the cell to
+    /// replace, or `Err` with the index at which to insert.
     pub(in crate::protocol::store) fn put(
         &mut self,
         search_result: Result<usize, usize>,

@@ -40,8 +40,7 @@ const CONTEXT: u8 = 1 << 7;
 /// further versions that lost to this one when they were merged at this replica.
 pub(in crate::protocol::store) type CausalContext<'a> = [&'a Seen; 2];
 
-/// A cell's field, split so that a record need not repeat its role or its owner. Methods and variables call it the
-/// cell's *name*.
+/// A cell's field, split so that a record need not repeat its role or its owner.
 #[derive(Clone, Copy)]
 pub(in crate::protocol::store) struct SplitField<'a> {
     pub(in crate::protocol::store) role: Role,
@@ -53,7 +52,7 @@ pub(in crate::protocol::store) struct SplitField<'a> {
     push_index: u32,
 }
 
-/// A partly decoded cell. The name and value are ready, and the rest is decoded on demand.
+/// A partly decoded cell. The stem and value are ready, and the rest is decoded on demand.
 #[derive(Clone, Copy)]
 pub(in crate::protocol::store) struct PackedCell<'a> {
     flags: u8,
@@ -96,7 +95,7 @@ impl<'a> SplitField<'a> {
         Self { role, stem, owner, push_index: index }
     }
 
-    /// Returns a name that sorts just before all cells of a set member. A member has one cell for each origin that has
+    /// Returns a field that sorts just before all cells of a set member. A member has one cell for each origin that has
     /// added it.
     pub(super) fn before_member(member: &'a [u8]) -> Self {
         Self { role: Role::Set, stem: member, owner: None, push_index: 0 }
@@ -288,7 +287,8 @@ impl<'a> PackedCell<'a> {
         if self.flags & flag == 0 { Some(0) } else { rest.number() }
     }
 
-    /// Reads the writer's offset, the owner and the list index from `rest`. Returns the complete name, and that offset.
+    /// Reads the writer's offset, the owner and the list index from `rest`. Returns the complete field, and that
+    /// offset.
     #[inline(always)]
     fn read_split_field(&self, rest: &mut Unpacker<'_>) -> Option<(SplitField<'a>, usize)> {
         let writer_offset = self.number_if(WRITER, rest)? as usize;

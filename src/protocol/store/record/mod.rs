@@ -19,8 +19,7 @@
 //! are stored once, in a *writer* entry, and a cell stores only its differences from them. The *hash sum* is the sum of
 //! the hashes of the live cells, which is what the key adds to the store's fingerprint.
 //!
-//! In the names of methods, an *item* is any cell of a record. The module `item` has the format of a cell, and `edit`
-//! writes records.
+//! The module `item` has the format of a cell, and `edit` writes records.
 
 mod edit;
 mod item;

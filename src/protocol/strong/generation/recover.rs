@@ -36,7 +36,7 @@ pub(crate) struct RecoveryPlan {
     pub(crate) mode: Mode,
     /// The nodes that continue, this one included.
     pub(crate) survivors: Vec<NodeId>,
-    /// The members and voters that are left behind.
+    /// The members and voters that do not continue.
     pub(crate) left_behind: Vec<NodeId>,
 }
 
@@ -70,7 +70,7 @@ pub(super) fn epoch_after(epoch: Epoch) -> Epoch {
 }
 
 impl Generations {
-    /// Plans a recovery that ends in the mode `requested_mode`. Without `requested_mode`, it ends in the mode of an interrupted recovery, or
+    /// Plans a recovery that ends in `requested_mode`. Without one, it ends in the mode of an interrupted recovery, or
     /// else in `current_mode`.
     ///
     /// It is refused while the cluster still has a majority, unless `is_forced` is set, or this node takes over a
@@ -168,8 +168,7 @@ impl Generations {
         Lineage::new(generation, Some(recovery))
     }
 
-    /// Step 1: drops the old log's ledger and enters the epoch of the new generation. `voter_target` is the target number of
-    /// voters.
+    /// Step 1: drops the old log's ledger and enters the epoch of the new generation.
     pub(crate) fn reset_ledger(&mut self, cx: &mut Context<'_>, voter_target: u32) {
         self.fetching_since = None;
         cx.log.poll_now(cx.now);

@@ -47,10 +47,10 @@ const DECISION_PREFIX: &[u8] = b"QR\x01\x04";
 const PROPOSALS_PREFIX: &[u8] = b"QR\x01\x06";
 
 /// The prefix of the abridged decision record that release 0.1.0 wrote. It does not repeat the decided proposal, but
-/// refers to the one in the slot's earlier `PROPOSALS_PREFIX` record.
+/// refers to the one in the slot's earlier record of proposals.
 const ABRIDGED_PREFIX: &[u8] = b"QR\x01\xff";
 
-/// The offset of the first proposal in a [`PROPOSALS_PREFIX`] record: after the slot, the step and a tag.
+/// The offset of the first proposal in a record of proposals: after the slot, the step and a tag.
 const PROPOSAL_OFFSET: usize = PROPOSALS_PREFIX.len() + SLOT_BYTES + STEP_BYTES + TAG_BYTES;
 
 /// A proposal's priority and its proposer's key, which precede its batch.
@@ -145,7 +145,7 @@ pub(super) fn recorded_end_of(records: &[Bytes]) -> u64 {
     records.iter().filter_map(slot).max().map_or(0, |slot| slot.saturating_add(1))
 }
 
-/// The slot that a record is about, if it is of this kind.
+/// The slot that a record is about, if the record begins with `prefix`.
 fn slot_of(record: &[u8], prefix: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*record.strip_prefix(prefix)?.first_chunk()?))
 }
@@ -156,8 +156,8 @@ fn with_checksum(parts: &[&[u8]]) -> Bytes {
     [parts, &[&checksum.to_le_bytes()]].concat().concat().into()
 }
 
-/// Expands an [`ABRIDGED_PREFIX`] record into a full decision, using the records `earlier_records` it. Any other record is returned
-/// unchanged. So is one whose proposal is missing, and the library then rejects it.
+/// Expands an abridged decision record into a full one, taking the proposal from `earlier_records`. Any other record is
+/// returned unchanged. So is one whose proposal is missing, and the library then rejects it.
 pub(super) fn unabridge(record: &Bytes, earlier_records: &[Bytes]) -> Bytes {
     let full_decision = |slot: u64| {
         Some(with_checksum(&[

@@ -45,7 +45,7 @@ const PIPELINE_FROM: Duration = Duration::from_millis(2);
 /// wave's slots are decided, and then start together (see `waves`). On slower links that wait would cost too much.
 const WAVES_BELOW: Duration = Duration::from_millis(50);
 
-/// A voter of a pipelined log may have `round_trip / SLOT_INTERVAL` entries undecided, such as 10 at a round trip of 30
+/// A voter of a pipelined log may have `round_trip / ENTRY_SPACING` entries undecided, such as 10 at a round trip of 30
 /// ms. Allowing more would only spread the same writes over more, smaller entries.
 const ENTRY_SPACING: Duration = Duration::from_millis(3);
 
@@ -66,9 +66,9 @@ pub(super) const PRIMARY_TIMEOUT: Duration = Duration::from_millis(150);
 /// slow link.
 pub(super) const VOTER_CHANGE_PAUSE: Duration = Duration::from_millis(300);
 
-/// The timer delay for each undecided slot after the first: with n undecided slots, a timer fires at least `(n - 1) *
-/// SLOT_TIME` late. One slot's messages take this long on a slow, shared medium. If the voters retried all slots of a
-/// full pipeline before those messages had passed, the slots would never finish.
+/// Each undecided slot after the first delays a timer by at least this much. One slot's messages take this long on a
+/// slow, shared medium. If the voters retried all slots of a full pipeline before those messages had passed, the slots
+/// would never finish.
 pub(super) const DELAY_PER_PENDING_SLOT: Duration = Duration::from_millis(20);
 
 /// The extra timer delay per byte of a proposal, if large-value transfers (`protocol::transfer`) have delivered the
@@ -109,10 +109,9 @@ pub(super) struct Congestion {
     next_slot: u64,
     /// The slot that is being measured, and when it was first requested.
     measured_request: Option<(u64, Time)>,
-    /// The timer delay that the last measurement calls for, which is valid until `valid_until`. The part of the
-    /// measured time above `HEDGE_MIN` counts as queueing, since a timer waits at least that long anyway. As in
-    /// `Timing::lag`, that part is multiplied by `LAG_ROUND_TRIPS`, because a write takes several round trips. The
-    /// result is at most `CONGESTION_LAG_MAX`.
+    /// The timer delay that the last measurement calls for, until `valid_until`: `LAG_ROUND_TRIPS * (measured -
+    /// HEDGE_MIN)`, at most `CONGESTION_LAG_MAX`. `HEDGE_MIN` is subtracted because a timer waits at least that long
+    /// anyway. The factor is there because a write takes several round trips, as in `Timing::lag`.
     lag: Duration,
     valid_until: Time,
 }
@@ -157,8 +156,8 @@ impl Timing {
         }
     }
 
-    /// Adjusts the timing for links that use large-value transfers. `queue_delay` is the queueing delay that the transfers
-    /// have measured, and is added to the round trip.
+    /// Adjusts the timing for links that use large-value transfers. The `queue_delay` that the transfers have measured
+    /// is added to the round trip.
     pub(crate) fn with_transfers(self, queue_delay: Duration) -> Self {
         Self { round_trip: self.round_trip + queue_delay, uses_transfers: true }
     }

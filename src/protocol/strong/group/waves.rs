@@ -47,8 +47,8 @@ pub(super) struct Waves {
 pub(crate) struct Bundle;
 
 impl Waves {
-    /// Whether new entries must wait, because the current wave has undecided slots. `decided_count` is the number of
-    /// decided slots. Entries that arrive at the instant at which the wave begins still join it.
+    /// Whether new entries must wait, because the current wave has undecided slots. Entries that arrive at the instant
+    /// at which the wave begins still join it.
     pub(super) fn blocks_new_entries(&self, now: Time, decided_count: u64) -> bool {
         self.began_at < now && now < self.began_at + WAIT_MAX && decided_count < self.end_slot
     }

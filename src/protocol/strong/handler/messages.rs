@@ -120,7 +120,6 @@ impl InputHandler<'_> {
                     }
                 }
             }
-            // Any other message goes to `control`. `with_control` runs the closure with the context that `control` needs.
             message => self.with_control(|control, cx| control.receive(cx, peer, message)),
         }
     }

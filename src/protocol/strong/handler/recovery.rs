@@ -2,8 +2,7 @@
 //! generation already.
 //!
 //! The node on which the operator runs the recovery is its *coordinator*, and the nodes that continue are the
-//! *survivors*. A recovery has three numbered steps (unrelated to the method `with_control`, which makes one call into
-//! `Control`):
+//! *survivors*. A recovery has three steps:
 //!
 //! 1. Each survivor leaves the old log and stops taking writes (`join_generation`, then `enter_generation`).
 //! 2. The coordinator fetches and merges the survivors' data (`poll_recovery`).
@@ -44,7 +43,6 @@ impl InputHandler<'_> {
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         let (mut relation, superseded_by) =
             (ours.compare_generations(&theirs), ours.superseded_by(&theirs));
-        // `AdoptPeerGeneration` means that this node must move to the peer's generation.
         if relation == Relation::AdoptPeerGeneration {
             let their_lineage =
                 group_info.map(|group_info| group_info.lineage.clone()).unwrap_or_default();
@@ -63,8 +61,8 @@ impl InputHandler<'_> {
             relation = Relation::Split;
             if !self.control.generations.is_foreign(peer) {
                 let (ours, theirs) = (ours.voters(), theirs.voters());
-                // Report the split, unless it is already known (`is_foreign`). `Strangers` is the event for a split,
-                // and `quarantined` counts those events.
+                // This split is new, so report it. `Strangers` and `quarantined` are the released names of its event
+                // and its counter.
                 self.output.emit_strong(StrongEvent::Strangers { peer, ours, theirs });
                 self.state.counters_mut().quarantined += 1;
                 // The peer may have seen only an earlier handshake. Send another, so that both sides know of the split.
@@ -74,7 +72,7 @@ impl InputHandler<'_> {
         if relation == Relation::Same
             && group_info.is_some_and(|group_info| group_info.ledger.is_some())
         {
-            // The peer already has this generation's log, and step 3 begins that log. So any recovery has finished.
+            // The peer already has this generation's log, which only step 3 begins. So any recovery has finished.
             self.with_control(Control::end_recovery);
         }
         self.with_control(|control, cx| {

@@ -24,8 +24,8 @@ use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{Install, StrongEvent};
 
 impl InputHandler<'_> {
-    /// Carries out the consensus library's actions until none is left. Then sends the replies that have become ready:
-    /// to writes whose TTL the voters' clocks had to confirm (`confirm_ttl_starts`), and to reads that waited for a quorum.
+    /// Carries out the consensus library's outputs until none is left. Then sends the replies that have become ready:
+    /// to writes whose TTL the voters' clocks had to confirm, and to reads that waited for a quorum.
     pub(super) fn advance_log(&mut self) {
         if self.log.group().is_none() {
             return;
@@ -47,8 +47,8 @@ impl InputHandler<'_> {
         }
     }
 
-    /// Starts the first of these tasks that is due. Returns whether it started one, in which case the library may have
-    /// new actions.
+    /// Starts the first of these jobs that is due. Returns whether it started one, in which case the library may have
+    /// new outputs.
     ///
     /// 1. At the primary, proposing the backups' entries that waited for its last group of slots (a *wave*).
     /// 2. Truncating the log.
@@ -68,7 +68,7 @@ impl InputHandler<'_> {
             && self.log.take_over(self.state, self.gossip.peers(), self.hard_state, self.now)
     }
 
-    /// Carries out one action of the consensus library, and queues any follow-up actions in `pending_outputs`.
+    /// Carries out one output of the consensus library, and queues any outputs that result from it.
     pub(super) fn handle_group_output(
         &mut self,
         group_output: GroupOutput,
@@ -130,7 +130,7 @@ impl InputHandler<'_> {
         self.log.end_slot(self.state, self.hard_state, slot, self.output);
     }
 
-    /// Applies one log entry. If the entry contains calls (encoded requests), `decoded_calls` are those calls, decoded.
+    /// Applies one log entry. `decoded_calls` is empty unless the entry has calls (encoded requests).
     pub(super) fn apply_entry(&mut self, entry: Entry<'_>, decoded_calls: &mut [DecodedCall<'_>]) {
         match entry {
             // A rewind sets the log's time back, because the members' clocks were set back.
@@ -196,8 +196,8 @@ impl InputHandler<'_> {
         }
         self.enter_epoch();
         // `enter_epoch` has looked for writes beyond the base. If they can merge through the log, it has set
-        // `has_late_writes`. If they cannot, it has set `hard_state.left_out`, which means "must resync", and has
-        // requested that resync.
+        // `has_late_writes`. If they cannot, it has set `hard_state.left_out` and requested a resync. That flag means
+        // "must resync", unlike the local `left_out`, which lists the members that the switch left out.
         let has_extra_writes = self.hard_state.has_late_writes || self.hard_state.left_out;
         if has_extra_writes {
             self.log.stop_following(self.state, self.hard_state, self.output);
@@ -278,8 +278,8 @@ impl InputHandler<'_> {
         self.advance_log();
     }
 
-    /// Handles a journal sync that has made the records up to the sync token `sync_token` durable. Sends the messages, and
-    /// carries out the library's actions, that waited for it.
+    /// Handles a journal sync that has made the records up to `sync_token` durable. Sends the messages, and carries out
+    /// the library's outputs, that waited for it.
     pub(super) fn on_durable(&mut self, sync_token: u64) {
         while let Some((to, message)) = self.log.take_synced_message(sync_token) {
             self.send(to, message);

@@ -2,8 +2,8 @@
 //! while any work is pending.
 //!
 //! Both only call the components in a fixed order, and each component decides whether it has anything to do.
-//! `self.with_control` calls a part of `Control` (the voter set, the mode switch, late writes or recovery) and then runs the
-//! follow-up work that this part has queued. `self.with_requests` calls the part that handles clients' requests.
+//! `with_control` calls a part of `Control` (the voter set, the mode switch, late writes or recovery) and then runs the
+//! follow-up work that this part has queued. `with_requests` calls the part that handles clients' requests.
 
 use super::InputHandler;
 #[cfg(test)]
@@ -90,7 +90,8 @@ impl InputHandler<'_> {
         self.log.adapt_timing(self.state, self.gossip.peers(), self.hard_state, self.now);
         self.log.request_sync(self.state, self.output);
         self.time_out_requests();
-        // Publish this node's `--consistency` flag in its roster entry, and request a switch if the flag has changed.
+        // If this node can act on its `--consistency` flag now, publish the flag in its roster entry, and request a
+        // switch if the flag has changed.
         if self.with_control(|control, cx| control.switch.update_mode_request(cx)) {
             self.effects.push(Effect::UpdateRosterEntry);
             self.with_control(|control, cx| control.switch.request_switch(cx));
@@ -167,9 +168,9 @@ impl InputHandler<'_> {
                 .extend(self.with_control(|_, cx| mode::answer_if_finished(cx, request, outcome)));
         }
         self.control.switch.put_back(still_pending);
-        // If this voter drives the switch, it fences the members (`drive`), has the voters fetch all writes (`request_drains`)
-        // and proposes the strong epoch (`open_if_drained`). Each of these needs this node's own reply to the one before, and a
-        // message to this node itself is delivered only when `with_control` returns. They are therefore three calls of `with_control`.
+        // If this voter drives the switch, it fences the members, has the voters fetch all writes (*drain*) and
+        // proposes the strong epoch. Each stage needs this node's own reply to the one before, and a message to this
+        // node itself is delivered only when `with_control` returns. So each stage has its own call.
         if let Some(members) = self.with_control(|control, cx| control.switch.drive(cx)) {
             self.with_control(|control, cx| control.switch.request_drains(cx, &members));
             self.with_control(|control, cx| control.switch.open_if_drained(cx));

@@ -118,6 +118,7 @@ impl LateBatch {
             {
                 batch.push((marker_stamp, marker_dot, marker));
             }
+            // An origin's cells come in dot order, so its earlier dots are sent already or have no late cell left.
             dots_no_longer_late.insert_all(dot.origin, 1, dot.seq);
             batch.push((stamp, dot, cell));
         }

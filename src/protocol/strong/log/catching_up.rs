@@ -121,8 +121,8 @@ impl Log {
         refused
     }
 
-    /// Returns the dots that this replica must get from the log, before it may merge the vector (`peer_vector`) that ends a
-    /// peer's delta.
+    /// Returns the dots that this replica must get from the log, before it may merge the vector that ends a peer's
+    /// delta.
     ///
     /// Suppose that this voter follows the log and has applied its dots up to 7, while the peer has them up to 9.
     /// Merging the peer's vector would mark 8 and 9 as present, although this voter has refused their cells. So the
@@ -238,8 +238,8 @@ impl Log {
         has_exactly_the_logs_writes && is_library_current && self.can_resume_at(*slot)
     }
 
-    /// Whether this voter can still get the entries of `slot`: they are buffered in `pending_slots`, or the library has yet
-    /// to deliver them.
+    /// Whether this voter can still get the entries of `slot`: they are in `pending_slots`, or the library has yet to
+    /// deliver them.
     fn can_resume_at(&self, slot: u64) -> bool {
         let slots_delivered = self.group().map(|group| group.slots_delivered());
         let next = self.pending_slots.first_from(slot);
@@ -318,8 +318,7 @@ impl Log {
         self.send_message(state, peer, StrongMessage::Install(Box::new(install)), output);
     }
 
-    /// Whether this voter needs a state transfer, and can resume from the one whose donor has this `donor_epoch`, `donor_ledger`
-    /// and version vector (`donor_vector`).
+    /// Whether this voter needs a state transfer, and can resume from this donor's.
     pub(crate) fn accepts_install(
         &self,
         state: &Replicated,

@@ -155,7 +155,8 @@ impl Log {
         Vec::new()
     }
 
-    /// Tells the library that the records up to `record_number` are durable, and returns the actions that waited for them.
+    /// Tells the library that the records up to `record_number` are durable, and returns the actions that waited for
+    /// them.
     fn report_durable(&mut self, now: Time, record_number: u64) -> Vec<GroupOutput> {
         self.role
             .group_mut()

@@ -40,9 +40,9 @@ impl Log {
         output: &mut Output,
     ) {
         let clock_probes = self.take_clock_probes(state, to, &strong_message);
-        // Bundle only if the peer can read bundles, which exist from wire level 26. That is known if a clock probe was
-        // delayed, because that happens only from level 29. Otherwise only a pipelined log bundles: it has several
-        // slots in flight, and so sends many short messages at once.
+        // Bundle only if the peer can read bundles, which exist from wire level 26. A delayed clock probe proves that
+        // it can, because probes are delayed only from level 29. Without such a probe, only a pipelined log bundles: it
+        // has several slots in flight, and so sends many short messages at once.
         let may_bundle = clock_probes.iter().any(Option::is_some)
             || state.level().get() >= LEVEL_26 && self.group().is_some_and(Group::is_pipelined);
         let delayed = clock_probes.into_iter().flatten().chain(self.batching.take_decisions(to));
@@ -116,8 +116,8 @@ impl Log {
         self.syncs.waiting_messages.push_back((token, to, strong_message));
     }
 
-    /// Checks the sender of a `Core` message and records its progress. Returns false if the voter id `sender` is not the
-    /// one in the payload, or belongs to another node than `peer`.
+    /// Checks the sender of a `Core` message and records its progress. Returns false if the voter id `sender` is not
+    /// the one in the payload, or belongs to another node than `peer`.
     pub(crate) fn check_sender(
         &mut self,
         state: &mut Replicated,
@@ -264,7 +264,7 @@ impl Log {
     }
 
     /// Answers a peer that asks how long the log is before it serves a read. The answer is this voter's *mark*: one
-    /// past the highest slot that it has recorded. `query_id` identifies the query.
+    /// past the highest slot that it has recorded.
     pub(crate) fn send_mark(
         &mut self,
         state: &mut Replicated,

@@ -208,7 +208,7 @@ impl Log {
         self.voters_min = voters_min;
     }
 
-    /// Returns how many of `member_count` should vote, at most `wanted_count`.
+    /// Returns how many of `member_count` members should vote, at most `wanted_count`.
     ///
     /// The number is rounded down to an odd one, because 4 voters tolerate no more failures than 3. The exception is
     /// `voters_min`, which a data shard needs for its copies: with 2 voters each write is stored twice, and with 1 only
@@ -259,7 +259,7 @@ impl Log {
         }
     }
 
-    /// Gives up this node's voter id for good, and emits `reason`.
+    /// Gives up this node's voter id for good, and emits `reason` as an event.
     pub(crate) fn forget_voter(
         &mut self,
         state: &Replicated,
@@ -379,6 +379,7 @@ impl Log {
         let is_lagging_or_switching =
             !hard_state.following || hard_state.ledger.phase != Phase::Settled;
         let lacks_strong_writes = !hard_state.ledger.has_last_strong_data(state.vector());
+        // The ledger has yet to add this node's voter id, or to remove one that the node has given up.
         let is_voter_id_out_of_step =
             hard_state.ledger.voter_of(state.config().node) != hard_state.voter;
         let (last_reported_slot, _) = self.progress.last_report;

@@ -33,8 +33,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a lagging voter waits without progress before it proposes an empty entry.
 const STUCK_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// For how long gossip rounds send a lagging voter no deltas if it sends no further report. After that they send deltas
-/// again, because the voter may have stopped following the log without this node noticing.
+/// The longest that gossip rounds skip the deltas for a lagging voter that sends no further report. They then send
+/// deltas again, because the voter may have stopped following the log without this node noticing.
 const DELTA_SKIP_MAX: Duration = REPORT_INTERVAL.saturating_mul(2);
 
 /// The most voters whose reports are kept: far more than any voter set has.
@@ -152,8 +152,8 @@ impl Log {
         self.record_peer_slots(hard_state, applied);
     }
 
-    /// Whether `peer`, whose vector is `peer_vector`, is a voter that follows the log and lacks only the log's writes. It
-    /// will get those from the log, and would discard a delta (see [`Self::filter_gossiped_writes`]).
+    /// Whether the log alone will bring `peer` up to date: the peer is a voter that follows the log, and lacks only the
+    /// log's writes. It would discard a delta (see [`Self::filter_gossiped_writes`]).
     pub(crate) fn supplies_all_missing_writes(
         &self,
         state: &Replicated,
@@ -208,8 +208,8 @@ impl Log {
         self.send_message(state, node, report, output);
     }
 
-    /// Whether this voter should propose an empty entry, because it is behind and has applied no slot for `STUCK_TIMEOUT`.
-    /// `has_no_proposals` says whether it has no proposal in flight.
+    /// Whether this voter should propose an empty entry, because it is behind, has no proposal in flight, and has
+    /// applied no slot for `STUCK_TIMEOUT`.
     ///
     /// When it returns true, it also forgets that other voters are ahead. So the next such proposal needs a new report
     /// from them.

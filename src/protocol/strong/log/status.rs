@@ -87,12 +87,13 @@ impl Log {
         (hard_state.is_strong_mode() && self.follows(hard_state)).then_some(hard_state.ledger.wall)
     }
 
-    /// Whether this member must assume that its own data is damaged, given that it differs from that of `differing_count` voters.
+    /// Whether this member must assume that its own data is damaged, given that `differing_count` voters have other
+    /// data.
     ///
     /// A majority of the voters always proves that. A voter that does not follow the log needs less, because it cannot
     /// get the state transfer that it awaits while its data differs. For it, all other voters are enough, even if they
-    /// are no majority. If it also has so many consensus records that it accepts no more (`is_tail_overfull`), all other
-    /// voters that it can reach are enough.
+    /// are no majority. If it also has so many consensus records that it accepts no more (`is_tail_overfull`), all
+    /// other voters that it can reach are enough.
     pub(crate) fn is_outvoted(
         &self,
         state: &Replicated,

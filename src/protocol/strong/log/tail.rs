@@ -70,7 +70,6 @@ impl Log {
         hard_state: &HardState,
         now: Time,
     ) -> bool {
-        // `pending_slots` has decided slots that this voter has not applied yet.
         let is_up_to_date = self.follows(hard_state) && self.pending_slots.is_empty();
         let is_large = self.tail_bytes() >= AGED_BYTES_MIN;
         self.tail_too_old_at = is_large.then(|| self.tail_too_old_at.unwrap_or(now + AGE_MAX));

@@ -50,7 +50,7 @@ const LEAVE_OUT_ROUND_TRIPS: u32 = 3;
 pub(crate) enum SwitchBlocker {
     /// This node has not reached enough members to know the cluster's present mode.
     UnknownMode,
-    /// `requester_count` members have a changed flag, and `missing` of the `others` must also restart with one.
+    /// `requester_count` members have a changed flag, and `missing_count` of the `others` must also restart with one.
     TooFewRestarts { requester_count: usize, missing_count: usize, others: Vec<NodeId> },
     /// These members are unreachable, and a switch to strong mode must fence them or leave them out.
     UnreachableMembers(Vec<NodeId>),
@@ -213,8 +213,8 @@ impl Switch {
     /// Whether this node delays its clients' requests because its flag asks for strong mode, and absent members keep
     /// that switch from starting. The readiness check reports this.
     ///
-    /// The absent members are not the obstacle if the switch still waits for more members to restart with the flag, and
-    /// could then leave the absent ones out. The result is false in that case.
+    /// The result is false if the absent members are not the obstacle: the switch still waits for more members to
+    /// restart with the flag, and could then leave the absent ones out.
     pub(crate) fn is_flag_blocked(&self, view: View<'_>) -> bool {
         let mut absent = view.members_without(&[]);
         absent.retain(|node| !view.gossip.is_linked(view.state, *node));

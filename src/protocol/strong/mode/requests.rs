@@ -431,7 +431,8 @@ impl Switch {
             request.propose_mode_check(cx);
             return None;
         }
-        // The number of voters changes first, in an entry of its own. `on_voter_count_decided` then resumes the request.
+        // The number of voters changes first, in an entry of its own. `on_voter_count_decided` then resumes the
+        // request.
         if let Some(wanted) = new_voter_count {
             let before = cx.hard_state.ledger.wanted;
             request.awaits_log = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });

@@ -137,7 +137,7 @@ impl Switch {
         }
         let awaits_since = *self.flag_switch.awaits_since.get_or_insert(cx.now);
         if self.flag_blocker(cx.view()).is_none() {
-            // Otherwise a change of the flag is waiting for a switch, and `describe_flag_blocker` describes that wait.
+            // If a changed flag is waiting for a switch, `describe_flag_blocker` reports that wait instead.
             self.report_start_wait(cx, voters);
         }
         let Some((members_needed, starter)) = self.starter(cx.view(), voters) else { return };

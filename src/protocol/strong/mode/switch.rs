@@ -157,7 +157,8 @@ impl Switch {
     }
 
     /// Takes the driver's next step: requests the missing fences, or aborts a switch that has timed out or cannot
-    /// finish. Returns the switch's members if this voter drives and the caller should go on to `drain` and `open_if_drained`.
+    /// finish. Returns the switch's members if this voter drives and the caller should go on to `request_drains` and
+    /// `open_if_drained`.
     pub(crate) fn drive(&mut self, cx: &mut Context<'_>) -> Option<Vec<NodeId>> {
         let Phase::Preparing { members, .. } = cx.hard_state.ledger.phase.clone() else {
             return None;
@@ -165,7 +166,7 @@ impl Switch {
         if !cx.log.follows(cx.hard_state) {
             return None;
         }
-        // After a restart the ledger has the switch, but `self.running_switch` must be created again.
+        // After a restart the ledger has the switch, but this voter's `RunningSwitch` must be created again.
         if self.running_switch.is_none()
             && self.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now)
         {

@@ -74,9 +74,9 @@ impl Requests {
         }
     }
 
-    /// Tells the requester that the log has ignored its call, because the call's term had ended. `current_author` is the
-    /// call's node with its present term. A forwarded call is returned with that term and without its ticket, so that
-    /// its sender can send it as a new one.
+    /// Tells the requester that the log has ignored its call, because the call's term had ended. `current_author` is
+    /// the call's node with its present term. A forwarded call is returned with that term and without its ticket, so
+    /// that its sender can send it as a new one.
     pub(crate) fn return_ignored_call(
         &mut self,
         requester: Requester,
@@ -272,8 +272,8 @@ impl Requests {
             cx.state.raise_lamport(stamp.lamport);
         }
         // If a call comes back with another term, the log has ignored it because its term had ended (see
-        // `return_ignored_call`). It must be sent again in the new term. A router does that for its own requests, and this
-        // member for all others.
+        // `return_ignored_call`). It must be sent again in the new term. A router does that for its own requests, and
+        // this member for all others.
         if let (Some(request), Relayed::Returned(call)) = (&finished_request, &outcome)
             && let Some(current_author) =
                 call.author.filter(|author| Some(*author) != request.author())
@@ -435,8 +435,8 @@ impl Requests {
         }
         let failed = self.forwarded.take_failed(cx, self.transfer_progress_at);
         // A failed write may still be applied by a voter that did not answer. The client's later requests must not
-        // overtake it, so refuse those that would be sent next: the ones that were sent together with the write and
-        // returned, and the ones that did not fit into its message.
+        // overtake it, so refuse those that would be sent next: the returned requests that were first sent at the same
+        // instant as the write, and the requests that did not fit into its message (the *overflow*).
         let in_doubt = failed.iter().filter(|request| request.may_have_written());
         let messages =
             BTreeSet::from_iter(in_doubt.map(|request| (request.message_id, request.sent_at)));

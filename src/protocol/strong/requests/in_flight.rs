@@ -91,7 +91,7 @@ impl ForwardedRequest {
         self.is_write && (self.has_attempt(Attempt::Open) || self.has_attempt(Attempt::Lost))
     }
 
-    /// When a voter was last known to be working on this request, which has `number`.
+    /// When a voter was last known to be working on this request, which was sent under `number`.
     fn last_progress_at(&self, cx: &RequestContext<'_>, number: u64) -> Option<Time> {
         let times =
             self.attempts.iter().map(|(voter, _)| cx.state.transfers().pending_at(*voter, number));
@@ -108,13 +108,13 @@ impl ForwardedRequest {
         self.attempts.iter().any(|(_, state)| *state == attempt)
     }
 
-    /// Whether this is a read that is not pipelined behind a write (`in_order`). A voter answers such a read by a
-    /// quorum query, not through the log.
+    /// Whether this is a read with no earlier write pending in its pipeline. A voter answers such a read by a quorum
+    /// query, not through the log.
     fn is_quorum_read(&self) -> bool {
         !self.is_write && !self.call.in_order
     }
 
-    /// If this is a query, closes the open attempts at all voters but `voter`. Returns whether there were any.
+    /// If this is a quorum read, closes the open attempts at all voters but `voter`. Returns whether there were any.
     fn await_only(&mut self, voter: NodeId) -> bool {
         if !self.is_quorum_read() {
             return false;
@@ -335,7 +335,7 @@ impl InFlight {
         let may_still_execute = request.has_attempt(Attempt::Open)
             || request.is_write && request.has_attempt(Attempt::Lost);
         let is_final = match reply {
-            // A query's result counts only from a voter that is still awaited; see `pin_run_to_voter`.
+            // A quorum read's result counts only from a voter that is still awaited; see `pin_run_to_voter`.
             Relayed::Executed { .. } if request.is_quorum_read() => was_open,
             // The log applies a write once, so its result counts from any voter that was asked.
             Relayed::Executed { .. } => request.attempts.iter().any(|(asked, _)| *asked == voter),
@@ -368,8 +368,9 @@ impl InFlight {
     /// Called when `voter` has answered the read `number`. Closes the other voters' attempts for the rest of that
     /// read's run, so that their replies are ignored.
     ///
-    /// One loop walks back through the run's earlier reads, and one forward through its later reads. Each stops at the
-    /// first read that an earlier call has already dealt with, since that call has also dealt with those beyond it.
+    /// The first loop walks back through the run's earlier reads, and stops at one that is already overtaken. The
+    /// second walks forward through the later reads, and stops at one that awaits no other voter. In both cases the
+    /// reply to another read has already pinned that read and all beyond it.
     fn pin_run_to_voter(&mut self, voter: NodeId, number: u64, read: &ForwardedRequest) {
         let is_of_run = |request: &ForwardedRequest| {
             (request.message_id, request.call.run) == (read.message_id, read.call.run)
@@ -441,15 +442,15 @@ impl InFlight {
     /// Removes and returns the requests that have no open attempt, or whose deadline has passed.
     ///
     /// A client's write normally has a shorter deadline than other requests, so that `UNKNOWN` arrives before the
-    /// client times out by itself (`Requester::unknown_outcome_deadline`). A write that first had to wait long for a transfer
-    /// keeps the ordinary deadline. `transfer_progress_at` is when that transfer last made progress.
+    /// client times out by itself (`Requester::unknown_outcome_deadline`). A write that first had to wait long for a
+    /// transfer keeps the ordinary deadline. `transfer_progress_at` is when that transfer last made progress.
     pub(super) fn take_failed(
         &mut self,
         cx: &RequestContext<'_>,
         transfer_progress_at: Option<Time>,
     ) -> Vec<ForwardedRequest> {
-        // The extra time for slow links: what the slowest link's round trip takes beyond the time that the fixed
-        // timeouts allow for, once for each round trip that a request may need.
+        // The extra time for slow links. `slack` is by how much the slowest link's round trip exceeds what the fixed
+        // timeouts allow for, and a request may need `ROUND_TRIPS_MAX` round trips.
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let failed = self.requests.extract_if(.., |number, request| {
             // A read that is pipelined behind a write gets the write's shorter deadline too, because their client waits

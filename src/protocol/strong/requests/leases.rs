@@ -32,8 +32,8 @@ pub(crate) struct TtlStartCheck {
 /// The replies that wait, in the order of the log.
 pub(super) type UnconfirmedReplies = VecDeque<UnconfirmedReply>;
 
-/// An outcome that waits for its own `ttl_check` to be confirmed. Without a lease, it only waits for the outcomes before
-/// it.
+/// An outcome that waits for its TTL start to be confirmed. Without a `ttl_check`, it only waits for the outcomes
+/// before it.
 #[derive(Debug)]
 pub(super) struct UnconfirmedReply {
     requester: Requester,
@@ -43,7 +43,7 @@ pub(super) struct UnconfirmedReply {
 }
 
 impl Requests {
-    /// Delivers the outcome of a call that was applied `now`, once its `ttl_check` is confirmed.
+    /// Delivers the outcome of a call that was applied `now`, once any `ttl_check` has passed.
     pub(crate) fn answer_applied(
         &mut self,
         now: Time,
@@ -91,9 +91,10 @@ impl Requests {
                     ),
                 )
             });
-            // The start may lie as far in the past as the age that is passed here. Unless the call is a repeat, this
-            // voter chose the start when it proposed the entry, so the age counts from then. Counting from the
-            // request's arrival would add its time in the queue, and a pause of about that length would go unnoticed.
+            // The start is confirmed if the voters' time is at most an *age* after it. Unless the call is a repeat,
+            // this voter chose the start when it proposed the entry, so the age counts from the proposal. Counting from
+            // the request's arrival would add its time in the queue, and a pause of about that length would go
+            // unnoticed.
             let is_confirmed = voters_time.is_some_and(|time| {
                 if ttl_check.is_repeat {
                     time.confirms_repeat(ttl_check.start, now.since(arrived_at))

@@ -53,8 +53,8 @@ pub(super) struct ProposedEntry {
     proposer: Option<Author>,
     /// The library's number for the entry, once the library has it.
     proposal_id: Option<u64>,
-    /// The slot by which the library has reported the entry as decided. Applying the entry removes this record, so if
-    /// the record outlives that slot, this voter has skipped the entry.
+    /// The library has reported that the entry was decided in this slot or an earlier one. Applying the entry removes
+    /// this record, so if the record outlives that slot, this voter has skipped the entry.
     decided_by_slot: Option<u64>,
     bytes: usize,
     size_class: SizeClass,

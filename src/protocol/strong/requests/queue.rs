@@ -12,8 +12,7 @@
 //! For example, a client pipelines three `SET`s of 400 KiB. The first two fill a batch. The third is overflow, and
 //! stays queued until the batch has its outcome, so it cannot overtake them.
 //!
-//! A request is a `Call`, which has the encoded task, and the `Requester` that gets its outcome. `RequestList` is a list of
-//! requests.
+//! A request is a `Call`, which has the encoded task, and the `Requester` that gets its outcome.
 
 use std::collections::VecDeque;
 

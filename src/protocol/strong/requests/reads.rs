@@ -54,7 +54,7 @@ const EXPIRY_MARGIN_MILLISECONDS: u64 = 1_000;
 /// A quorum query in flight, and the reads that wait for it.
 #[derive(Debug)]
 pub(super) struct ReadQuery {
-    /// A random id, which the replies repeat.
+    /// A random number, which the replies repeat.
     id: u64,
     marks: BTreeMap<Voter, u64>,
     /// When the query was last sent.
@@ -179,7 +179,7 @@ impl Requests {
         }
     }
 
-    /// Handles the reply of the voter `from`, at the node `peer`, to the query `query_id`.
+    /// Handles the reply of the voter `from`, at the node `peer`, to a query.
     pub(crate) fn receive_mark(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -270,11 +270,10 @@ impl Requests {
     }
 }
 
-/// Whether a read's answer could differ if the log's clock were current. That clock, `log_time`, has not moved since the
-/// last entry.
+/// Whether a read's answer could differ if the log's time were current. That time has not moved since the last entry.
 ///
-/// `may_have_expired_until` caches, across calls, the latest deadline that may have passed by now. It contains `None` if too
-/// few voters' clocks are known to tell. Any deadline may have passed then.
+/// `may_have_expired_until` caches, across calls, the latest deadline that may have passed by now. It contains `None`
+/// if too few voters' clocks are known to tell. Any deadline may have passed then.
 fn depends_on_time(
     cx: &RequestContext<'_>,
     task: &Task<'_>,
@@ -290,8 +289,8 @@ fn depends_on_time(
     };
     let depends_on_ttl = || {
         let mut deadlines = task.stored_keys().filter_map(|key| store.reader().deadline(&key));
-        // A deadline up to `log_time` has passed on the log's clock too, so it makes no difference. A later one matters if
-        // the read reports the remaining time, or if the deadline may have passed by now.
+        // A deadline up to `log_time` has passed for the log too, so it makes no difference. A later one matters if the
+        // read reports the remaining time, or if the deadline may have passed by now.
         deadlines.any(|deadline| {
             deadline > log_time && (task.step.reads_ttl() || may_have_passed(deadline))
         })

@@ -4,8 +4,8 @@
 //! long, and delay the slots behind it. A staged entry gets its slot only when a majority has the bytes.
 //!
 //! The entry travels by large-value transfers (`protocol::transfer`), which split it into parts. Its `Outline` lists
-//! those parts. Offering it to a voter returns a `Receipt`, which is *open* while that transfer runs, and *confirmed*
-//! once the voter has all parts.
+//! those parts. Offering it to a voter returns a `Receipt`, which is *confirmed* once the voter has all parts. The
+//! transfer keeps a clone of the receipt while it runs, so `has_other_holder` tells whether it is still running.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,8 +22,8 @@ use crate::protocol::transfer::{Kind, Outline, Receipt, VALUE_BYTES_MIN};
 /// that have not confirmed it.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The voters that were still receiving a staged entry when it was proposed, each with that entry's receipt. While the
-/// receipt is open, later entries do not wait for that voter, so one slow link does not delay every entry.
+/// The voters that were still receiving a staged entry when it was proposed, each with that entry's receipt. While that
+/// transfer runs, later entries do not wait for that voter, so one slow link does not delay every entry.
 pub(super) type Stragglers = BTreeMap<NodeId, Receipt>;
 
 /// An entry on its way to the voters.

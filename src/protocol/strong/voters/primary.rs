@@ -4,9 +4,9 @@
 //! peer. A voter is *far* if its cost exceeds twice the lowest cost plus 2 ms. In a partitioned cluster, the placement
 //! table also gives each shard a *preference*: an order in which its replicas should be primary.
 //!
-//! In strong mode, voters report changes of their cost to each other, so all rank the voters alike (`rank_voters`). The first
-//! voter in that ranking takes over as primary if it is the preferred one, or if the primary has been far for a while.
-//! An attempt to take over is a *campaign*. It is no election, and has two steps:
+//! In strong mode, voters report changes of their cost to each other, so all rank the voters alike (`rank_voters`). The
+//! first voter in that ranking takes over as primary if it is the preferred one, or if the primary has been far for a
+//! while. An attempt to take over is a *campaign*. It is no election, and has two steps:
 //!
 //! 1. The voter proposes an ordinary log entry, which is ignored if a change of the voters is decided first.
 //! 2. Right after it has applied that entry, it proposes a reconfiguration to the consensus library. That lists all
@@ -192,7 +192,7 @@ impl PrimaryChoice {
         }
         let is_preferred = self.preference.first() == Some(&own_node);
         // The preferred voter campaigns only once its peers have confirmed its cost, so that all compute the same
-        // order. At this point `has_pending_work` means that a confirmation is missing.
+        // ranking. So far, only a missing confirmation can have set `has_pending_work`.
         let is_better = is_preferred && !self.has_pending_work || self.is_far(primary);
         if primary == own_node || !is_better || !is_ranked_first {
             return;

@@ -207,8 +207,8 @@ impl Voters {
         begin_log_alone(cx, log_epoch, epoch);
     }
 
-    /// Records a member's consent, with its version vector (`vector`) and Lamport counter. `proposal_id` is the id of the
-    /// proposal that it answers. Returns whether that is the running proposal, and the member was asked.
+    /// Records a member's consent, with its version vector and Lamport counter. Returns whether it answers the running
+    /// proposal, and the member was asked.
     pub(crate) fn receive_consent(
         &mut self,
         peer: NodeId,
@@ -299,7 +299,7 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
 }
 
 /// Lets this member write again if it has fenced itself for a recovery that cannot succeed. That is so if a peer's
-/// ledger, `peer_ledger`, lists a voter that this member did not know: the initiator was then not the only voter.
+/// ledger lists a voter that this member did not know: the initiator was then not the only voter.
 pub(super) fn lift_recovery_fence(cx: &mut Context<'_>, peer_ledger: &Ledger) {
     let hard_state = &mut *cx.hard_state;
     // `fenced` is the epoch that this member waits for. In a mode switch that is the next epoch, whereas a recovery

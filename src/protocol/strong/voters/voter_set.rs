@@ -108,10 +108,12 @@ impl Voters {
     /// all the remaining voters. If the two are removed, the quorum is two of three, and one more voter may fail.
     fn absent_voter_for_shrink(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let ledger = &view.hard_state.ledger;
-        // Shrink only if the operator has not chosen the number of voters. Without `--shards`, `initial_voter_count` is set
-        // only if this node was started without `--voters`, and `are_voters_fixed` checks the other members' settings.
-        // With `--shards`, `initial_voter_count` is always set for the control shard, and never for a data shard, which
-        // therefore does not shrink.
+        // Shrink only if the operator has not chosen the number of voters. `initial_voter_count`, the number of members
+        // that a new strong cluster waits for, serves as a sign of that:
+        // - Without `--shards`, it is set only if this node was started without `--voters`. `are_voters_fixed` checks
+        //   the other members' settings.
+        // - With `--shards`, it is always set for the control shard, and never for a data shard, which therefore does
+        //   not shrink.
         let is_voter_count_default =
             view.launch().is_some_and(|it| it.initial_voter_count.is_some())
                 && ledger.wanted as usize == VOTERS_DEFAULT
@@ -215,7 +217,7 @@ impl Voters {
             // This member has been removed, or another has filled the vacancy.
             return Self::release_voter_id(cx);
         }
-        // Let senior members ask first. `awaits_seniors_since` is when this member began to wait for them.
+        // Let senior members ask first.
         if listed_id.is_none() && seniors_can_fill_vacancies(cx.view()) {
             self.awaits_seniors_since = Some(awaits_seniors_since);
             if cx.now.since(awaits_seniors_since) < SENIORS_FIRST_TIME {
@@ -364,8 +366,9 @@ impl Voters {
         // Only the manager replaces absent voters. If the link between voters A and B is down, each considers the other
         // absent, and they would otherwise undo each other's changes.
         //
-        // A vacancy alone is left to the manager too. But any voter goes on if the peer is listed under an old id, or
-        // if a voter has departed or abstains. If there is also a vacancy, it may then be the one to fill it.
+        // If the peer would only fill a vacancy, that is left to the manager too. But any voter may propose to add the
+        // peer if the ledger lists the peer under an old id, or if a voter has departed or abstains. Such a proposal
+        // may end up filling a vacancy instead; see `replaced` below.
         let is_manager = is_manager(cx.view(), &library_voters);
         let absent = self.long_absent_voter(cx.view(), cx.now).filter(|_| is_manager);
         let old_id = ledger.voter_of(peer);
@@ -384,8 +387,8 @@ impl Voters {
     }
 
     /// Applies a decided change of the voter set. In `changes`, a voter id with a node is added, and one with `None` is
-    /// removed. `reconfigurations_before` is the ledger's count of reconfigurations when the change was proposed. The change is ignored
-    /// if another one was decided since.
+    /// removed. The change is ignored if another one was decided since it was proposed, so that the ledger's count no
+    /// longer equals `reconfigurations_before`.
     pub(crate) fn apply_voter_changes(
         &mut self,
         cx: &mut Context<'_>,

@@ -59,7 +59,7 @@ pub(super) async fn call(
 
 /// Answers a request for this node's replica of `shard`.
 pub(crate) async fn serve(replicas: &Replicas, shard: ShardId, request: Request) -> Response {
-    // `is_data_shard` is true for a data shard of a partitioned cluster, and so rules out the control shard.
+    // A backup or a restore concerns only data shards, not the control shard.
     let Some(replica) = replicas.get(shard).filter(|replica| replica.is_data_shard) else {
         return Response::Absent;
     };

@@ -281,8 +281,8 @@ impl Partitioned {
     /// Before a stop: waits until the shards that cannot serve without this node have another replica or voter, if they
     /// can get one.
     ///
-    /// Such a shard may still have a replica at a *resting* node, which has stopped cleanly and normally keeps its
-    /// place in the table. This removes that replica from the table, so that the planner adds one at a live node.
+    /// Such a shard may still have a replica at a *resting* node, which has stopped cleanly and normally stays in the
+    /// table. This removes that replica from the table, so that the planner adds one at a live node.
     async fn await_replacements(&self, deadline: Instant) {
         let (mut progress, mut has_logged) = (HandoverProgress::new(deadline), false);
         loop {

@@ -124,7 +124,7 @@ impl ClusterRecovery<'_> {
         Ok(survey)
     }
 
-    /// Steps 3 and 4. Returns the plans that were carried out. They may differ from the `initial_plans` ones of step 1,
+    /// Steps 3 and 4. Returns the plans that were carried out. They may differ from the `initial_plans` of step 1,
     /// because step 2 merges the survivors' control shards, and so may have brought a newer table.
     async fn recover_shards(&self, initial_plans: &Plans) -> Result<Plans, String> {
         // Step 3 surveys the nodes again. By then step 2 has retired the lost nodes, so a shard in eventual mode may
@@ -168,8 +168,8 @@ impl ClusterRecovery<'_> {
         }
     }
 
-    /// Step 3: surveys the nodes again, and updates the placement table. The shards in `without_majority` count as having
-    /// lost their majority. Returns the plans, the table's mode and its version.
+    /// Step 3: surveys the nodes again, and updates the placement table. The shards in `without_majority` count as
+    /// having lost their majority, whatever they report now. Returns the plans, the table's mode and its version.
     async fn update_placement(
         &self,
         without_majority: &BTreeSet<ShardId>,

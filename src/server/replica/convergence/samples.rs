@@ -65,8 +65,8 @@ pub(crate) struct Results {
 pub(super) enum Pending {
     /// The write waits for the log, which will answer under this token.
     Proposed(Token),
-    /// In a partitioned cluster, the node `sender` has sent the write here, as the request at index `call_index` of the batch
-    /// with the id `batch`.
+    /// In a partitioned cluster, the node `sender` has routed the write here, as the request at `call_index` of the
+    /// batch with the id `batch`.
     Routed { sender: NodeId, batch: u64, call_index: u32 },
 }
 
@@ -209,7 +209,7 @@ impl Samples {
         let Some(sent_at) = sample.unconfirmed.remove(&peer) else { return };
         // Estimate when the write arrived, without comparing the two nodes' clocks. The time since the request, less
         // the peer's wait, is what the request and the response spent travelling. That gives the response's one-way
-        // delay. The write arrived `arrived_ago` before the response left.
+        // delay. The write arrived at `now - one_way_delay - arrived_ago`.
         let travelled =
             now.since(sent_at.unwrap_or(sample.issued_at)).saturating_sub(report.waited);
         let since_arrival =

@@ -74,9 +74,9 @@ impl Durable {
 
     /// Whether a snapshot is due because the disk is filling up.
     ///
-    /// When space runs short (`is_short_of_space`), the node refuses writes that add data, but still accepts deletes. Once the
-    /// journal has grown by another `space.margin` bytes, it stops altogether (`storage::reserve`). A snapshot can
-    /// prevent or end both, by freeing the `garbage`: the part of the files that the present state no longer needs.
+    /// When space runs short, the node refuses writes that add data, but still accepts deletes. Once the journal has
+    /// grown by another `space.margin` bytes, it stops altogether (`storage::reserve`). A snapshot can prevent or end
+    /// both, by freeing the `garbage`: the part of the files that the present state no longer needs.
     fn needs_snapshot_for_space(&self, space: Space, segment_began: bool) -> bool {
         let garbage = self.sizes.garbage(self.journal.appended_bytes());
         let is_nearly_full =
@@ -220,7 +220,7 @@ impl Replica {
     fn export(&self, writer: &mut SnapshotWriter) -> Result<bool, StorageError> {
         let (mut append, mut scratch) = (Append::default(), Vec::new());
         // `piece` is a sequence of encoded records, which is stored as one frame. All replicas write to the same file,
-        // so the frames of a data shard (`is_data_shard`) are tagged with its id.
+        // so the frames of a data shard are tagged with its id.
         let mut write = |piece: &[u8]| {
             if self.is_data_shard {
                 writer.write(tag::records(self.id, piece, &mut scratch))

@@ -45,8 +45,8 @@ pub(crate) struct RecoveredNode {
 /// Opens a data directory and recovers its shards. Blocks.
 ///
 /// `identity` and `layout` are used if the directory is new, or if `--salvage` replaces a lost file. A `layout` that
-/// contradicts the stored one is an error. `shard_config` builds the configuration of a shard. `origin_seed` seeds the origins
-/// under which the recovered shards continue.
+/// contradicts the stored one is an error. `shard_config` builds the configuration of a shard. `origin_seed` is a
+/// random number for the origins under which the recovered shards continue.
 pub(crate) fn recover_node(
     storage: &StorageConfig,
     identity: &NodeIdentity,

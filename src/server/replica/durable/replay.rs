@@ -15,8 +15,8 @@ use crate::storage::Rejected;
 const BATCH_BYTES: usize = 256 << 10;
 const BATCHES_MAX: usize = 2;
 
-/// The recovery state of each shard in a journal. `home` is the only shard or the control shard, and `data_shards` are the
-/// data shards of a partitioned node.
+/// The recovery state of each shard in a journal. `home` is the only shard or the control shard. Only a partitioned
+/// node has `data_shards`.
 pub(super) struct Recoveries {
     pub(super) home: Recovery,
     pub(super) data_shards: BTreeMap<ShardId, Recovery>,

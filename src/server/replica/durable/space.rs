@@ -52,9 +52,9 @@ impl Sizes {
     /// Records that the files take `bytes`, not counting what was appended after the journal's count was
     /// `appended_bytes`.
     ///
-    /// After a snapshot, the caller passes the estimate `live_bytes`, and not the snapshot's real size. Suppose that `live_bytes`
-    /// is 80 MB and the snapshot takes 100 MB. With the real size, `garbage` would at once report 20 MB to be freed,
-    /// and one snapshot would follow another for ever.
+    /// After a snapshot, the caller passes the estimate `live_bytes`, and not the snapshot's real size. Suppose that
+    /// `live_bytes` is 80 MB and the snapshot takes 100 MB. With the real size, `garbage` would at once report 20 MB to
+    /// be freed, and one snapshot would follow another for ever.
     pub(super) fn record_compaction(&self, bytes: u64, appended_bytes: u64) {
         *self.files_offset.lock() = i128::from(bytes) - i128::from(appended_bytes);
     }

@@ -91,7 +91,7 @@ impl Replica {
     }
 
     /// Appends the records to the journal, and returns the position of the last frame. A data shard of a partitioned
-    /// node (`is_data_shard`) tags each frame with its shard id, and builds it in the buffer `frame_buffer`.
+    /// node tags each frame with its shard id, and builds it in `frame_buffer`.
     fn write_frames(
         &self,
         durable: &Durable,
@@ -153,7 +153,8 @@ impl Replica {
         Some(self.unsynced.appends.lock().last_position)
     }
 
-    /// Calls `continuation` with `true` once the journal is durable up to `position`, or with `false` once it cannot become so.
+    /// Calls `continuation` with `true` once the journal is durable up to `position`, or with `false` once it cannot
+    /// become so.
     pub(crate) fn once_durable(
         &self,
         position: Position,

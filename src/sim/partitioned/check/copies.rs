@@ -16,8 +16,8 @@ use crate::sim::world::{World, index_of};
 /// Checks that `replica` may be deleted: it has no orphans, enough other replicas serve according to `table`, and each
 /// of them has a durable copy of its writes. Replicas that are resyncing, or whose node is gone, are not examined.
 ///
-/// `records` are the clients' operations. `required_vector` is the replica's vector from when it left the roster. Only the
-/// writes in that vector must have copies, because the replica got any later ones from replicas that stay.
+/// `records` are the clients' operations. `required_vector` is the replica's vector from when it left the roster. Only
+/// the writes in that vector must have copies, because the replica got any later ones from replicas that stay.
 pub(in crate::sim::partitioned) fn check_deletion(
     world: &World,
     layout: Layout,

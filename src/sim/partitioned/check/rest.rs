@@ -106,6 +106,7 @@ fn check_replicas(
         let mut active = shard.members().filter(|(_, member)| member.state == State::Active);
         ensure(active.all(|(node, _)| members.contains(&node)), "lists a former member")?;
         ensure(shard.store().tombstones() == 0 || keeps_backlog(shard), "has tombstones")?;
+        // `damage` counts fingerprint mismatches, and `quarantined` peers that have violated the protocol.
         ensure(shard.counters().damage + shard.counters().quarantined == 0, "has raised an alarm")?;
         if mode == Mode::Strong {
             // A replica without a vote knows the primary only from its last handshake, so check only voters.
@@ -121,8 +122,8 @@ fn check_replicas(
     require(summaries.windows(2).all(|it| it[0] == it[1]), || "its replicas differ".to_owned())
 }
 
-/// Whether `primary` is the preferred one, which is the first serving replica, or reaches a majority in less than half
-/// the preferred one's time.
+/// Whether `primary` is the preferred primary, which is the first serving replica. Another one is accepted if it
+/// reaches a majority in less than half of the preferred primary's time.
 fn is_best_primary(world: &World, placement: &Placement, primary: Option<NodeId>) -> bool {
     let majority_round_trip = |node: NodeId| {
         let others = placement.serving().filter(|it| *it != node);

@@ -118,7 +118,7 @@ pub(in crate::sim::partitioned) fn collect_status(
     Some((overview, reports))
 }
 
-/// Checks that a shard has its `copies_wanted` copies, not counting resyncing ones (`is_filling`), and enough voters.
+/// Checks that a shard has `copies_wanted` copies, not counting resyncing ones (`is_filling`), and enough voters.
 fn check_redundancy(
     world: &World,
     copies_wanted: usize,

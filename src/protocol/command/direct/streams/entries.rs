@@ -124,7 +124,7 @@ impl Options {
     }
 
     /// Trims the stream, and returns how many entries were removed. Saves the stream's metadata if entries were
-    /// removed, or if the caller has changed it (`is_meta_changed`).
+    /// removed, or if the caller has changed it.
     fn trim(&self, cx: &mut Execution<'_>, mut stream: Stream<'_>, is_meta_changed: bool) -> usize {
         // `LIMIT 0` means no limit.
         let limit = self

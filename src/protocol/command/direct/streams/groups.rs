@@ -146,6 +146,7 @@ pub(in crate::protocol::command) fn setid(
     let last_delivered = if request.is(4, "$") {
         stream.meta.last
     } else {
+        // As in Redis, `-` and `+` are accepted here. An ID without a sequence number gets 0.
         Id::parse_bound(&request.argument(4), 0)?
     };
     cx.set_events("xgroup-setid", "");

@@ -128,7 +128,8 @@ impl<'k> Stream<'k> {
         self.put(cx, &META_FIELD, &self.meta);
     }
 
-    /// Prepares an absent key for a new stream.
+    /// Prepares an absent key for a new stream. Streams do not merge, so this writes a tombstone that supersedes any
+    /// older cells of the key.
     pub(super) fn create(cx: &mut Execution<'_>, key: &'k [u8]) -> Self {
         cx.replace_absent_key(key);
         Self { key, meta: Meta::default() }
@@ -271,7 +272,8 @@ impl<'k> Stream<'k> {
     /// Creates a consumer, or updates its last-seen time.
     pub(super) fn touch_consumer(&self, cx: &mut Execution<'_>, group: &[u8], consumer: &[u8]) {
         let is_new = !self.has_consumer(cx, group, consumer);
-        // Only a new consumer causes a keyspace event, and the caller's later writes must not repeat it.
+        // Only a new consumer causes a keyspace event, and the caller's later writes must not repeat it. `set_events`
+        // takes one event for values and one for tombstones, and an empty name adds none.
         cx.set_events(if is_new { "xgroup-createconsumer" } else { "" }, "");
         self.put(cx, &consumer_field(group, consumer), &cx.now().0);
         cx.set_events("", "");

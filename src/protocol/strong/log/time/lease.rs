@@ -53,12 +53,12 @@ pub(crate) struct MajorityTime {
     /// The earliest time that the clocks of a majority do not exceed. Voters without a reading count with their
     /// estimates.
     with_estimates: WallTime,
-    /// The same without the estimates. It is never before `wall`.
+    /// The same without the estimates. It is never before `with_estimates`.
     without_estimates: WallTime,
     /// The time of the slowest clock, including the estimates.
     slowest_clock: WallTime,
-    /// Whether a linked voter has no usable reading yet, and `STRAGGLER_TIMEOUT` has not passed. If that voter's clock is
-    /// among the slower ones, its reading will lower `wall`.
+    /// Whether a linked voter has no usable reading yet, and `STRAGGLER_TIMEOUT` has not passed. If that voter's clock
+    /// is among the slower ones, its reading will lower the majority's time.
     pub(crate) expects_more_readings: bool,
 }
 
@@ -70,13 +70,13 @@ impl MajorityTime {
             <= age.as_millis() as u64 + SKEW_MILLISECONDS_MAX
     }
 
-    /// Like [`Self::confirms`], for a request that was sent again after another voter had already chosen its `start`.
+    /// Like [`Self::confirms`], for a request that was sent again after a first voter had already chosen its `start`.
     /// Here `age` is the time since the client's node received the request.
     ///
-    /// If that other voter was paused, `start` is the time at which its pause began. The client may have sent the
-    /// request at any point of the pause, such as 20 ms into it. The TTL is then 20 ms too short, which the usual
-    /// allowance for skew would hide. So this check has no such allowance. Instead, if the clocks agree within the
-    /// skew, it compares `start` with the slowest of them, and so tolerates only the difference that they really show.
+    /// If the first voter was paused, `start` is the time at which its pause began. Suppose that the client sent the
+    /// request 20 ms into the pause. The TTL is then 20 ms too short, which the usual allowance for skew would hide. So
+    /// this check has no such allowance. Instead, if the clocks agree within the skew, it compares `start` with the
+    /// slowest of them, and so tolerates only the difference that they really show.
     pub(crate) fn confirms_repeat(&self, start: WallTime, age: Duration) -> bool {
         let clocks_agree =
             self.with_estimates.0.saturating_sub(self.slowest_clock.0) <= SKEW_MILLISECONDS_MAX;
@@ -99,9 +99,9 @@ impl Timekeeper {
         }
         let bound = |_, reading: &Reading| reading.upper_bound(state, peers);
         let majority = self.majority_time(state, peers, hard_state, state.now(), bound)?;
-        // An estimate may have drifted by up to the allowed skew, so prefer the real readings. If the estimates lower
-        // the time by more than the skew, drift is not the cause: a fast clock had set the time, and the estimates
-        // complete a majority without it.
+        // An estimate may have drifted by up to the allowed skew, so prefer the real readings. But suppose that A's
+        // clock is correct, C's is an hour ahead, and B is down. The readings alone give C's time, and with B's
+        // estimate the majority's time is A's. So if the estimates lower the time by more than the skew, use them.
         let do_estimates_exclude_fast_clock =
             majority.without_estimates.0 - majority.with_estimates.0 > SKEW_MILLISECONDS_MAX;
         let start = if do_estimates_exclude_fast_clock {
@@ -155,9 +155,9 @@ impl Timekeeper {
         Some(WallTime(log_time.0.saturating_add(LEAD_MILLISECONDS_MAX)))
     }
 
-    /// Computes the majority's time from this node's clock and from the readings for which `clock_bound` returns a time.
-    /// Returns `None` if those clocks are fewer than a majority; estimates do not count towards that. `waiting_since` is when
-    /// the caller began to wait for the readings.
+    /// Computes the majority's time from this node's clock and from the readings for which `clock_bound` returns a
+    /// time. Returns `None` if those clocks are fewer than a majority; estimates do not count towards that.
+    /// `waiting_since` is when the caller began to wait for the readings.
     fn majority_time(
         &self,
         state: &Replicated,
@@ -201,8 +201,8 @@ impl Timekeeper {
 }
 
 impl Log {
-    /// Requests readings if that is due, and returns whether there are enough for [`Timekeeper::ttl_start`]. `waiting_since` is
-    /// when the caller began to wait for them.
+    /// Requests readings if that is due, and returns whether there are enough for [`Timekeeper::ttl_start`].
+    /// `waiting_since` is when the caller began to wait for them.
     pub(crate) fn read_clocks(
         &mut self,
         state: &mut Replicated,

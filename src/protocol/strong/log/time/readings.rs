@@ -110,7 +110,7 @@ impl ClockProbe {
 
 impl Reading {
     /// Returns the latest time that the voter's clock can show now. Returns `None` if the reading is old or no longer
-    /// current, or if this node's clock was set since.
+    /// trusted, or if this node's clock was set since.
     pub(super) fn upper_bound(&self, state: &Replicated, peers: &Peers) -> Option<WallTime> {
         let (now, own_wall) = (state.now(), state.wall());
         let extrapolated = |wall| extrapolate((wall, self.requested_at), now);
@@ -130,8 +130,8 @@ impl Reading {
         extrapolate((self.voter_wall, self.requested_at + self.round_trip), now)
     }
 
-    /// Whether this reading shows the voter's known offset. It may exceed that offset by the allowed skew plus `expected_transit`,
-    /// the time that the request is expected to have spent in the network.
+    /// Whether this reading shows the voter's known offset. It may exceed that offset by the allowed skew plus
+    /// `expected_transit`, the time that the request should have spent in the network.
     pub(super) fn matches_known_offset(&self, expected_transit: Duration) -> bool {
         let offset_increase = milliseconds_ahead(self.voter_wall, self.requester_wall)
             .saturating_sub(self.known_offset);
@@ -165,9 +165,9 @@ impl Readings {
         })
     }
 
-    /// Checks whether `reported_wall`, a time that a voter has reported without a request, fits that voter's known offset. A
+    /// Checks whether a time that the voter at `node` has reported without a request fits that voter's known offset. A
     /// mismatch does not prove that a clock was set, because the message may have been delayed. So it only schedules
-    /// new readings. They are also scheduled if this voter has not been read since an offset last changed.
+    /// new readings. They are also scheduled if that voter has not been read since an offset last changed.
     pub(super) fn check_reported_time(
         &mut self,
         state: &Replicated,

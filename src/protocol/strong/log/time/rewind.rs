@@ -51,7 +51,7 @@ pub(super) struct LogTime {
     /// The log's Lamport counter when its time last jumped forward, or was first seen. A rewind moves the deadlines
     /// that were written after it.
     lamport_at_jump: Lamport,
-    /// When `lamport_at_jump` was set. A proposed rewind resets it to `None`, so that a retry waits only for
+    /// When `lamport_at_jump` was set. A proposed rewind resets this to `None`, so that a retry waits only for
     /// `CONFIRMATION_MIN`.
     jumped_at: Option<Time>,
     /// Since when the log's time has been ahead of the clocks, or when a rewind was last proposed. `None` if it is not
@@ -168,8 +168,7 @@ impl Log {
         // The other voters' clock reports may still show the old time.
         self.time.clocks.cap(now, new_time);
         // Returns the cell to write for one key with a deadline, if any. It deletes a key that had expired or that a
-        // flush hides, and moves back a deadline that was computed from the wrong time. A `KeyId` is a key's number in
-        // the store.
+        // flush hides, and moves back a deadline that was computed from the wrong time.
         let cell_for_deadline = |(deadline, key_id): (u64, KeyId)| {
             let key = state.store().key_by_id(key_id)?;
             let stamp = state.store().deadline_stamp(&key)?;
