@@ -95,7 +95,6 @@ pub async fn leave(mut args: LeaveArgs) -> Exit {
     let (answer, outcome) = if args.cancel {
         (fetch(node, Method::POST, "/stay", LEAVE_WAIT_MAX).await, "stays")
     } else {
-        // `print_moves_forever` only prints progress, and never ends.
         (future::or(await_leave(node), print_moves_forever(node)).await, "has left")
     };
     node.show(answer, args.json, |answer| {

@@ -117,7 +117,7 @@ fn with_distinct_names(mut status: ShardsStatus) -> ShardsStatus {
 }
 
 /// Prints the notices (the cluster's problems) and the moves to standard error. Skips the lines that the previous call
-/// printed, which `progressed_at` holds.
+/// printed, which `last_progress` holds.
 fn print_progress(status: &ShardsStatus, last_progress: &mut String) {
     let moves = status.shards.iter().flat_map(|shard| {
         let moving = shard.replicas.iter().filter(|it| it.role != ReplicaRole::Serving);

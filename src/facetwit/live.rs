@@ -89,8 +89,8 @@ impl Viewer {
         }
     }
 
-    /// Keeps sending the stamps of the replicas' comments, by comment id: the Lamport counter as a `counters` event,
-    /// and the whole stamp as a `comment_stamps` event.
+    /// Keeps sending the stamps of the replicas' comments, by comment id: the Lamport counter as a `sequences` event,
+    /// and the whole stamp as a `stamps` event.
     async fn poll_stamps(self: Arc<Self>) {
         while !self.events.is_closed() {
             let stamps = store::comment_stamps(&self.app.cluster, &self.profile).await;

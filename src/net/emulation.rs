@@ -112,7 +112,7 @@ struct State {
 }
 
 impl Emulation {
-    /// Creates the network that `profile` describes for node number `own_number`, with the random seed `seed`. The partition
+    /// Creates the network that `profile` describes for node number `me`, with the random seed `seed`. The partition
     /// schedule starts now, unless [`begin`](Self::begin) sets another time. The profile may list the nodes' addresses;
     /// for any other address, call [`place`](Self::place).
     pub fn new(profile: Profile, me: usize, seed: u64) -> Self {

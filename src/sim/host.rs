@@ -248,7 +248,7 @@ impl HostContext<'_> {
         let (setup, id) = (self.setup, id_of(self.host.node_index));
         self.host.partition = setup.layout.map(|layout| Box::new(self.new_partition(layout)));
         let end = self.disk.end();
-        // `disks_lose_synced_frames` is an injected bug, to test the checkers: the disk has lost half of its durable frames.
+        // An injected bug, to test the checkers: the disk has lost half of its durable frames.
         #[cfg(test)]
         let end = if setup.disks_lose_synced_frames { end / 2 } else { end };
         for (shard, recovery) in self.disk.recover(end, self.host.seed, |_| true) {
@@ -468,7 +468,6 @@ impl HostContext<'_> {
         Launch {
             site: Site { address, directory: self.plan.has_disks().then_some(node_index as u64) },
             started_at: None,
-            // `consistency_flag` is `--consistency`, and `fold_interval` is how often the node checks for origins to fold.
             consistency_flag: self.home_consistency_flag(),
             initial_voter_count: self.setup.layout.map(|layout| layout.replicas()),
             is_data_shard: false,

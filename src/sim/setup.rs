@@ -37,8 +37,8 @@ const BACKLOG_ONE_IN: u64 = 3;
 /// early.
 const CLOCK_ERROR_MILLISECONDS_MAX: i64 = 20_000;
 
-/// Pauses stop a virtual machine's clocks (see `Setup::virtual_machine_node`) only until the clocks lag by this much. That
-/// keeps their error within the same 60 s.
+/// Pauses stop a virtual machine's clocks (see `Setup::virtual_machine_node`) only until the clocks lag by this much.
+/// That keeps their error within the same 60 s.
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@
 //! - `forgets`: expired keys are eventually purged.
 //! - `replay`: voters that have applied the same prefix of the log have the same data.
 //! - `goes-on`: once the injected faults have ended, all nodes converge, and each serves a read and a write.
-//! - `stream`: see `stream_client`. `order` and `lost-update`: see `pipeline_clients`. `past` and `lease`: see `guarantees`.
+//! - `stream`: see `streams`. `order` and `lost-update`: see `pipelines`. `past` and `lease`: see `guarantees`.
 //!
 //! Apart from locks, the scenarios that switch modes write each checked key through a single node, which orders its
 //! writes. For `kept` and `sees`, this file decides which writes a reader must see, and `single_writer` then says which

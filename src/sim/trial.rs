@@ -181,7 +181,7 @@ pub(super) fn run_with_checker<C: TrialChecker>(
 }
 
 impl<C: TrialChecker> Trial<'_, C> {
-    /// Performs and checks all events up to `write_result`.
+    /// Performs and checks all events up to `end`.
     pub(super) fn run_until(&mut self, end: Time) -> Result<(), Fault> {
         while let Some(event) = self.world.next_event(end) {
             self.step(event)?;

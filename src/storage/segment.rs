@@ -76,7 +76,7 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// Preallocates a segment of `file_length` bytes and renames it into place, replacing any file of that name. `after_gap`
+    /// Preallocates a segment of `bytes` bytes and renames it into place, replacing any file of that name. `after_gap`
     /// records in its header that records were discarded before it.
     pub(super) fn create(
         directory: &Directory,
@@ -223,7 +223,7 @@ impl Segment {
     }
 }
 
-/// Writes the header, fills the file with zeros up to `file_length` and syncs it. Leaves the file position after the header.
+/// Writes the header, fills the file with zeros up to `bytes` and syncs it. Leaves the file position after the header.
 fn preallocate(mut file: &File, header: &FileHeader, bytes: usize) -> io::Result<()> {
     let header = header.encode();
     file.write_all(&header)?;

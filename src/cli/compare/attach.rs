@@ -62,8 +62,8 @@ pub(super) fn check(options: &super::Options) -> Result<(), String> {
     if let Some(question) = options.question()
         && let Attach::Unsupported { reason: why, .. } = question.attach
     {
-        // `replay_command` is a command that answers the question without `--attach`. It simulates a saved profile of this
-        // network, except for a question about peak throughput, which needs none.
+        // The replay command answers the question without `--attach`. It simulates a saved profile of this network,
+        // except for a question about peak throughput, which needs none.
         let (name, replay) = (question.name, question.replay_command());
         let save = if question.is_peak() { "" } else { "quorumor link test --save ours.toml\n  " };
         return Err(format!(

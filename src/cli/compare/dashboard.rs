@@ -37,7 +37,7 @@ pub(in crate::cli) fn compare(node: Node, progress: Progress) -> Boxed<Result<St
                 progress(format!("Measuring {} mode.", point.configuration.consistency))
             }
         };
-        // An attached comparison measures only the cluster's current mode, unless the axes list the modes (`consistencies`).
+        // An attached comparison measures only the cluster's current mode, unless the axes list the modes.
         let levels = config.consistency.iter().map(|mode| (*mode).into()).collect();
         let axes = Axes { consistencies: levels, ..Axes::default() };
         let attached =

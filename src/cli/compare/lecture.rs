@@ -62,8 +62,7 @@ pub(super) async fn run(options: &Options) -> Exit {
             left_out.extend(questions.extract_if(.., |it| it.name == "gossip"));
             lecture.notes.push(format!("Left out: gossip, as {}.", AttachError::NoGossip));
         }
-        // For each question that is left out, the report shows a standalone command, its `replay_command`, that answers it
-        // without `--attach`.
+        // For each question that is left out, the report shows a standalone command that answers it without `--attach`.
         lecture.replays =
             left_out.iter().map(|it| (it.title().to_owned(), it.replay_command())).collect();
     } else {

@@ -25,9 +25,9 @@ use crate::protocol::clock::Clock;
 use crate::protocol::profile::topology::Topology;
 use crate::protocol::strong::VOTERS_MAX;
 
-// The `mut_arg` attributes let two flags of `CompareArgs` accept more values. `--consistency` takes a `ConsistencyChoice`: a mode,
-// or eventual mode with a guarantee such as `session`. `--strategies` takes a `GossipMethod`, which includes the variants in
-// `STRATEGIES_HELP`.
+// The `mut_arg` attributes let two flags of `CompareArgs` accept more values. `--consistency` takes a
+// `ConsistencyChoice`: a mode, or eventual mode with a guarantee such as `session`. `--strategies` takes a
+// `GossipMethod`, which includes the variants in `STRATEGIES_HELP`.
 #[derive(Debug, Clone, Args)]
 #[command(mut_arg("consistency", |arg| arg.default_value(None).value_parser(value_parser!(ConsistencyChoice)).help(CONSISTENCY_HELP)))]
 #[command(mut_arg("strategies", |arg| arg.value_parser(value_parser!(GossipMethod)).help(STRATEGIES_HELP)))]
@@ -132,7 +132,7 @@ impl FromArgMatches for ListFlags {
     }
 }
 
-/// Rebuilds the command line for `ListFlags::arguments`, with one `--flag=value` per value and without the question's name.
+/// Rebuilds the command line for `ListFlags::arguments`: one `--flag=value` per value, without the question's name.
 fn given_arguments(matches: &ArgMatches) -> Vec<(String, OsString)> {
     let mut arguments = Vec::new();
     for flag in Options::augment_args(Command::new("compare")).get_arguments() {

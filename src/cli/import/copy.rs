@@ -634,7 +634,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Writes the elements and the TTL of a key that has `expected_length` elements so far, and renames it if it is a
+    /// Writes the elements and the TTL of a key that has `target_length` elements so far, and renames it if it is a
     /// draft.
     fn write_pages(&mut self, key: &Key, target_length: usize) -> Result<PagedOutcome, Error> {
         let expiring_field_count = self.write_elements(key, target_length)?;
@@ -653,7 +653,7 @@ impl Copier<'_> {
         })
     }
 
-    /// Writes the source's elements to a key that has `expected_length` of them. Returns the number of fields that had a TTL.
+    /// Writes the source's elements to a key that has `target_length` of them. Returns how many fields had a TTL.
     fn write_elements(&mut self, key: &Key, target_length: usize) -> Result<u64, Error> {
         // A partial stream cannot be resumed, so start over. `DEL` is safe, because streams need strong mode, where the
         // target has seen every write.
@@ -697,7 +697,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Appends the source's elements from index `expected_length` on.
+    /// Appends the source's elements from index `target_length` on.
     fn copy_list(&mut self, key: &Key, target_length: usize) -> Result<(), Error> {
         let page_length = key.elements_per_page();
         for first in (target_length..key.length).step_by(page_length) {

@@ -1,9 +1,9 @@
 //! Reads the placement table for one node, and proposes that node's edits of the table.
 //!
-//! The node works in periodic *passes*. A pass reads the table ([`NodeAgent::begin_pass`]), and copies it into a [`Draft`].
-//! Each of the node's replicas may then edit the draft ([`follow_table`](super::host::follow_table)). Finally
-//! [`NodeAgent::propose`] returns the edited table as a compare-and-set for the control shard. If another node's
-//! proposal commits first, this one is not retried: a later pass derives a new one from the newer table.
+//! The node works in periodic *passes*. A pass reads the table ([`NodeAgent::begin_pass`]), and copies it into a
+//! [`Draft`]. Each of the node's replicas may then edit the draft ([`follow_table`](super::host::follow_table)).
+//! Finally [`NodeAgent::propose`] returns the edited table as a compare-and-set for the control shard. If another
+//! node's proposal commits first, this one is not retried: a later pass derives a new one from the newer table.
 //!
 //! The node's copy of the table may be out of date, and some actions are unsafe on an old table. For example, a replica
 //! retires the members that the table does not list, but a newer table may have just added one of them. Before such an
@@ -186,7 +186,7 @@ impl NodeAgent {
         }
     }
 
-    /// Begins a pass over `stored_table` in place of a control shard's table, for a simulation with a fixed placement.
+    /// Begins a pass over `stored` in place of a control shard's table, for a simulation with a fixed placement.
     pub(crate) fn begin_pass_with_table(&mut self, now: Time, stored: Arc<StoredTable>) -> Pass {
         self.stored_table = Arc::clone(&stored);
         Pass {

@@ -318,8 +318,8 @@ impl<'a> MergedOrphans<'a> {
     /// Carries out `plan`. Writes values before removals: otherwise the key could look empty in between, and would lose
     /// its TTL.
     ///
-    /// Each new cell records the dot of its orphan as its source (`with_source_orphan`), by which a later `Adopt` recognizes
-    /// the orphan as applied.
+    /// Each new cell records the dot of its orphan as its source, by which a later `Adopt` recognizes the orphan as
+    /// applied.
     fn write(&self, cx: &mut Execution<'_>, key: &[u8], plan: &Plan) -> Result<(), Refused> {
         if plan.replaces_key {
             let whole_key_orphan = self.cells.get(&Field::whole_key());

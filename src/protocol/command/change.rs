@@ -66,7 +66,7 @@ impl Change {
     /// The key has expired, by the clock of the node that reports the event.
     pub const EXPIRED: Self = Self { name: "expired", class: 'x' };
 
-    /// Returns the event of a cell that arrived with the hint code `attach_hint`. `is_last_cell_of_key` is false if the
+    /// Returns the event of a cell that arrived with the hint code `hint`. `is_last_cell_of_key` is false if the
     /// write's next cell belongs to the same key.
     pub(crate) fn from_hint(
         hint: Option<u64>,

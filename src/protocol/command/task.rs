@@ -454,7 +454,7 @@ impl<'a> Task<'a> {
     }
 
     /// Executes a read without the shard's lock. Returns `None` if the task writes or needs more than the keys that it
-    /// names. If the read would touch too much data, `read_limit` records that, and the result must be discarded.
+    /// names. If the read would touch too much data, `limit` records that, and the result must be discarded.
     #[inline]
     pub(crate) fn read_unlocked(
         &self,

@@ -120,7 +120,7 @@ impl Gossip {
         Some(fastest_peer)
     }
 
-    /// Declines and drops the deltas that are arriving from `full_copy_source`, so that another peer's delta can begin at once.
+    /// Declines and drops the deltas that are arriving from `source`, so that another peer's delta can begin at once.
     fn abort_sync(
         &mut self,
         state: &mut Replicated,
@@ -141,8 +141,8 @@ impl Gossip {
 }
 
 impl SyncMonitor {
-    /// Returns the peers that could replace `full_copy_source`, with their round trips, nearest first. Such a peer has at least
-    /// 90% as many dots as `full_copy_source`, this node accepts its writes, and it is not waiting for a full copy itself.
+    /// Returns the peers that could replace `source`, with their round trips, nearest first. Such a peer has at least
+    /// 90% as many dots as `source`, this node accepts its writes, and it is not waiting for a full copy itself.
     fn candidates(
         &self,
         peers: &Peers,

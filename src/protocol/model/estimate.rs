@@ -144,7 +144,7 @@ pub(crate) struct Estimate {
     sent_weight: f32,
     /// The number of packets lost, weighted in the same way.
     lost_weight: f32,
-    /// The weighted number of suspect packets, which only count as lost once a `confirmed_lost_share` confirms it.
+    /// The weighted number of suspect packets, which only count as lost once a reading has a `confirmed_lost_share`.
     suspect_weight: f32,
     /// The number of readings in which packets were sent, since anything last came back.
     silent_readings: u8,

@@ -7,7 +7,7 @@
 //! The vectors then no longer say which dots of those origins the cluster had. But a join or a restore must know that
 //! exactly, to tell a cell that the cluster has deleted from one that it has never seen. So the *fold record*, a
 //! replicated cell, lists every origin that was ever dropped, with the dots that the members had of it. It names each
-//! origin by a short hash, its *tag*. A vector and its fold record together are a replica's causal [`CausalContext`].
+//! origin by a short hash, its *tag*. A vector and its fold record together are a replica's [`CausalContext`].
 //!
 //! A returning member may bring a dot that the record does not list. Suppose that the record lists the dots 1 to 3 of
 //! the dropped origin X, and the member has made write 4 under X while it was offline. X then returns to the vectors

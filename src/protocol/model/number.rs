@@ -46,7 +46,7 @@ pub fn integer(bytes: &[u8]) -> Option<i64> {
     if !is_canonical { None } else { std::str::from_utf8(bytes).ok()?.parse().ok() }
 }
 
-/// Returns the value that clients see for a counter whose increments from all nodes total `add_floats`. It saturates at 64
+/// Returns the value that clients see for a counter whose increments from all nodes total `sum`. It saturates at 64
 /// bits.
 pub(crate) fn clamp_counter(sum: i128) -> i64 {
     sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64

@@ -47,7 +47,7 @@ impl Shard {
     }
 
     /// Submits a task. Returns its outcome, or `None` if the outcome comes later. It then appears in
-    /// [`Self::answered_token`], under the submission's token.
+    /// [`Self::completed_outcomes`], under the submission's token.
     #[inline]
     pub(crate) fn submit(
         &mut self,

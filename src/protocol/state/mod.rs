@@ -437,8 +437,8 @@ impl Replicated {
 
 /// Adds to `vector` the dots that a collected tombstone had superseded, and returns those that were new.
 ///
-/// It skips the dots of this node's own `own_origin`, and dots that would fragment the vector too much. It also skips a dot
-/// whose sequence number exceeds the counter `lamport`, because no node can have issued it.
+/// It skips the dots of `own_origin`, and dots that would fragment the vector too much. It also skips a dot whose
+/// sequence number exceeds the counter `lamport`, because no node can have issued it.
 pub(crate) fn add_superseded_dots(
     superseded: &Seen,
     own_origin: Origin,

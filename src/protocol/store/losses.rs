@@ -100,7 +100,7 @@ impl Losses {
     }
 
     /// Fills in `was_held` and the expiry times of the pairs that one merge has added, which begin at index
-    /// `first_pair`. `merged_dot` is the dot of the cell that arrived, and `ttl_deadline` is when the key was to expire
+    /// `first_pair`. `merged_dot` is the dot of the cell that arrived, and `deadline` is when the key was to expire
     /// before the merge.
     #[inline]
     pub(super) fn end_merge(&mut self, first_pair: usize, merged_dot: Dot, deadline: Option<u64>) {

@@ -246,9 +246,8 @@ impl KeyRead<'_> {
         let is_concurrent = |cell: &CellView<'_>| {
             let ((seen, beaten_dots), dot) = (cell.causal_context(), loser.dot());
             let next_dot = Dot { seq: dot.seq.saturating_add(1), ..dot };
-            // `beaten_dots` are the writes that this cell has beaten here. Suppose that node A deleted the key and
-            // then wrote it again, and this cell has beaten that second write too. A had then already undone its own
-            // delete, so the delete has not lost to this cell.
+            // Suppose that node A deleted the key and then wrote it again, and this cell has beaten that second write
+            // here too. A had then already undone its own delete, so the delete has not lost to this cell.
             let is_delete_undone =
                 loser.content.value().is_none() && beaten_dots.contains(next_dot);
             cell.dot().origin != dot.origin && !seen.contains(dot) && !is_delete_undone

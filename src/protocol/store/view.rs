@@ -279,8 +279,8 @@ impl<'a> View<'a> {
     /// the writer had seen from concurrent ones.
     ///
     /// It has the dots of the cells that the write competes with, and the contexts of those cells. A write that
-    /// supersedes the key's older cells (`supersedes_older_cells`), such as a `SET` or `DEL`, competes with all cells. Any
-    /// other competes with the stored cell of its field, and with the whole-key cell.
+    /// supersedes the key's older cells, such as a `SET` or `DEL`, competes with all cells. Any other competes with the
+    /// stored cell of its field, and with the whole-key cell.
     pub(super) fn causal_context_for(&self, field: &Field, origin: Origin) -> Seen {
         let mut seen = Seen::default();
         if role::supersedes_older_cells(field) {

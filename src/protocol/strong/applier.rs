@@ -101,7 +101,7 @@ impl Applier<'_> {
 
     /// Applies the calls of one entry. `proposer_incarnation` is the random id that the proposing voter drew at its
     /// start, and that voter has assigned the `entry_number`. `ttl_start` is the result of [`Self::admit_entry`], so
-    /// `None` means that the entry is void. `decoded_calls` are the decoded `calls`.
+    /// `None` means that the entry is void.
     ///
     /// If this voter has proposed the entry, returns the calls that it must submit again: all of them if the entry is
     /// void, and otherwise those for which the slot had no room.
@@ -190,7 +190,7 @@ impl Applier<'_> {
             .collect()
     }
 
-    /// Prefetches the first key of each of the next `call_count` actions.
+    /// Prefetches the first key of each of the next `call_count` calls.
     fn prefetch(&self, decoded_calls: &[DecodedCall<'_>], call_count: usize) {
         let keys =
             decoded_calls.iter().take(call_count).filter_map(|decoded_call| match decoded_call {

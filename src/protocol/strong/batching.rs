@@ -79,7 +79,7 @@ impl Backup {
             .min()
     }
 
-    /// Whether this backup's reply helped to decide the slot before `slot_in_flight`.
+    /// Whether this backup's reply helped to decide the slot before `slot`.
     fn is_in_quorum(&self, slot: u64) -> bool {
         self.last_replied_slot == slot.checked_sub(1)
     }
@@ -149,7 +149,7 @@ impl Batching {
         self.backups.values().filter_map(Backup::deadline).min()
     }
 
-    /// Delays the request to record `slot_in_flight`, or returns the messages to send now: the request, and then the latest
+    /// Delays the request to record `slot`, or returns the messages to send now: the request, and then the latest
     /// delayed decision. `Log::send_message` sends any older decisions before both.
     ///
     /// The request overtakes the latest decision so that the backup applies that decision while its disk syncs the

@@ -286,7 +286,6 @@ impl LateWrites {
         self.catch_up_target.take_if(|(peer, _)| !accepts_writes_from(cx, *peer));
         let has_reached_target =
             || self.catch_up_target.as_ref().is_some_and(|(_, vector)| cx.state.has_all(vector));
-        // `full_copy_source` is the peer whose full copy this member is fetching.
         let needs_full_copy = cx.hard_state.left_out
             || cx.state.integrity().is_resyncing()
             || cx.gossip.full_copy_source().is_some();

@@ -173,7 +173,7 @@ impl HardState {
         self.has_late_writes = has_late_writes && self.ledger.allows_late_writes();
     }
 
-    /// Sets `is_far_behind`, and returns whether it changed.
+    /// Sets `is_unsynced`, and returns whether it changed.
     pub(crate) fn set_far_behind(&mut self, is_far_behind: bool) -> bool {
         std::mem::replace(&mut self.is_unsynced, is_far_behind) != is_far_behind
     }

@@ -46,7 +46,7 @@ pub(crate) fn of(admin: &Admin) -> Diagnosis {
     }
     let (home, overview) = (&admin.replicas.home, admin.procedures.overview());
     let mut diagnoser = Diagnoser::new(home.lock().shard(), overview.as_ref(), admin.host.now());
-    // Add the data shards of a partitioned cluster (`is_data_shard`). An unpartitioned node has only `home`.
+    // Add the data shards of a partitioned cluster. An unpartitioned node has only `home`.
     for replica in admin.requests.router.serving().iter().filter(|it| it.is_data_shard) {
         diagnoser.add_replica(replica.lock().shard());
     }

@@ -23,7 +23,6 @@ pub(crate) fn of(admin: &Admin) -> Vec<Holding> {
             serving.iter().filter(|it| it.state().read_wait_reason() == Some(reason)).peekable();
         // No entry unless some replica waits for this reason.
         waiting.peek()?;
-        // `is_data_shard` means a data shard of a partitioned cluster.
         let partitioned = waiting.filter(|replica| replica.is_data_shard);
         let shards: Vec<_> = partitioned.map(|replica| u64::from(replica.id.0)).collect();
         let prefix = match shards[..] {

@@ -79,7 +79,6 @@ impl Cluster {
             else {
                 return None;
             };
-            // `clock_zero` is the zero of the node's clock.
             let exact_instant = local.map(|node| node.host().clock_zero + timeline.now);
             Some((peer, exact_instant.unwrap_or_else(|| sent_at + sent_at.elapsed() / 2), timeline))
         };

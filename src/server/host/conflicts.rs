@@ -82,7 +82,7 @@ impl Host {
     ) {
         let (now, limit) = (wall(), self.memory.limit());
         let conflicts = &mut *self.conflicts.lock();
-        // `lost_ttls` lists the TTLs that have lost. A record must not keep a lost value beyond its TTL.
+        // A record must not keep a lost value beyond its TTL.
         conflicts.is_changed |= !ttls.is_empty();
         ttls.iter().for_each(|(key, stamp, expires_at)| {
             conflicts.records.add_lost_ttl(key, *stamp, *expires_at)
@@ -97,7 +97,7 @@ impl Host {
             }
             let lost_to_delete =
                 record.winner.field.is_whole_key() && !record.winner.has_client_value();
-            // `may_become_visible` means that the loser is still stored, but hidden.
+            // A loser may also return if it is still stored, but hidden.
             let may_return = lost_to_delete || shard.store().may_become_visible(&record);
             if may_return && conflicts.pending_bytes + record.bytes() <= PENDING_BYTES_MAX {
                 conflicts.pending_bytes += record.bytes();

@@ -153,8 +153,8 @@ impl Outbox for Partition {
             return self.receive(to, shard, message);
         }
         let whole = Bytes::from(message.encode(shard));
-        // A message with a large value is not sent whole. `split_for_transfer` splits it for `Transfers`, and only an offer is sent
-        // here, from which the receiver fetches the parts that it lacks.
+        // A message with a large value is not sent whole. It is split for `Transfers`, and only an offer is sent here,
+        // from which the receiver fetches the parts that it lacks.
         let offer = message
             .split_for_transfer(shard, &whole)
             .and_then(|splitter| self.host.offer(to, splitter));

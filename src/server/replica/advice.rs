@@ -33,8 +33,7 @@ pub(crate) fn waits(shard: &Shard) -> Option<String> {
         if status.is_awaited && status.waiting_for.is_empty() { BEGIN_ADVICE } else { "" };
     let switch_text =
         (!missing.is_empty()).then(|| format!("{missing}{begin_advice}{retire_advice}"));
-    // `describe_flag_blocker` says what blocks a switch that `--consistency` has requested. It takes precedence, unless a
-    // switch is already running.
+    // What blocks a switch that `--consistency` has requested takes precedence, unless a switch is already running.
     let waits =
         if status.switching { switch_text } else { shard.describe_flag_blocker().or(switch_text) }?;
     Some(with_caution(waits, shard.split_warning()))

@@ -195,7 +195,7 @@ fn run(seed: u64) -> (usize, usize) {
                     _ => format!("HSET {key} f{field} v{step}"),
                 };
                 lan.conflict_observer.keys.entry(key).or_default();
-                // `run_unmodelled` hides the command from the `CheckedLan`'s own model, so only the observer checks this key.
+                // The `CheckedLan`'s own model does not see this command, so only the observer checks this key.
                 lan.run_unmodelled(if rng.bool() { node } else { laptop }, &[&line]);
                 lan.advance(Duration::from_millis(rng.u64(..4)));
             }

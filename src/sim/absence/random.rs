@@ -1,4 +1,4 @@
-//! Generates the scenarios `laptop_count` and `laptop_count-losses` of `quorumor simulate`.
+//! Generates the scenarios `laptops` and `laptops-losses` of `quorumor simulate`.
 //!
 //! The cluster (`CheckedLan`) has 3 *servers* and some *laptops*. Each node is at a numbered location, and reaches only
 //! the nodes at the same one. The servers stay in the `OFFICE`, while the laptops go to other locations and return. In

@@ -2,8 +2,8 @@
 //! *office*. The others are *laptops*, which also move to other places, such as `HOME`. Only nodes at the same place
 //! reach each other.
 //!
-//! `CheckedLan::rejoin_and_check` brings all nodes to the office, waits until they converge, and compares every replica with a
-//! model of the merge rules. Each test also asserts its expected values.
+//! `CheckedLan::rejoin_and_check` brings all nodes to the office, waits until they converge, and compares every replica
+//! with a model of the merge rules. Each test also asserts its expected values.
 //!
 //! `LONG_WAIT` (25 s) is long enough to retire a laptop, and `PURGE_WAIT` (100 s) for an expired key to become
 //! purgeable. `Conditions::backlog_size` is `None` for the default, or `Some(0)`. With a backlog of 0 the servers keep
@@ -90,7 +90,7 @@ impl CheckedLan {
         self.world.data_replicas().map(|(.., shard)| metric(shard)).sum()
     }
 
-    /// Waits until the cluster has converged, moves `laptop_count` home, and waits until the links have timed out.
+    /// Waits until the cluster has converged, moves `laptops` home, and waits until the links have timed out.
     pub(super) fn leave(&mut self, laptops: &[usize]) {
         self.rejoin_and_check();
         self.move_to(laptops, HOME);

@@ -273,7 +273,7 @@ impl Oracle {
     }
 
     /// Records that a cell of a peer's full copy has reached a node, and returns the conflict that the node should
-    /// report. Only a node that began empty merges such a cell at once (`is_merged_count_cell`). Any other node keeps it for the
+    /// report. Only a node that began empty merges such a cell at once (`is_merged`). Any other node keeps it for the
     /// join, and its model changes in `on_join`.
     pub(super) fn on_full_copy_cell(
         &mut self,
@@ -441,7 +441,7 @@ impl Oracle {
     }
 
     /// Records that a cell of a write has reached a node, and returns the conflict that the node should report.
-    /// `is_merged_count_cell` says that the node merges the cell, rather than skipping it as already known.
+    /// `is_merged` says that the node merges the cell, rather than skipping it as already known.
     pub(super) fn deliver(
         &mut self,
         node: usize,

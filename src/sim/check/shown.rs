@@ -2,7 +2,7 @@
 //!
 //! After every simulation step that may have changed a key, the node's version is compared with its previous one, and
 //! with that of the `Oracle` (the reference model). Three checkers use that read:
-//! - `shown_write`: the version is exactly the greatest write that reached the node, unless the node has collected a delete.
+//! - `shown`: the version is exactly the greatest write that reached the node, unless the node has collected a delete.
 //! - `order`: its stamp only increases. An undone delete is reported with its own failure text.
 //! - `invented`: its value is the one that was written with this stamp.
 

@@ -95,7 +95,7 @@ impl Scenario {
         SCENARIOS.iter().find(|scenario| scenario.name == name).copied()
     }
 
-    /// Runs one seed. `node_count` is the cluster size, which is raised to at least 3. Without it, the size is drawn from
+    /// Runs one seed. `nodes` is the cluster size, which is raised to at least 3. Without it, the size is drawn from
     /// the seed. `story` receives the trace.
     pub fn run(&self, seed: u64, nodes: Option<usize>, story: Option<&mut Story>) -> Verdict {
         let mut rng = fastrand::Rng::with_seed(seed ^ XxHash3_64::oneshot(self.name.as_bytes()));

@@ -1,7 +1,7 @@
 //! Computes the dashboard's alerts: the conditions that it warns of, each with its remedy.
 //!
 //! Most alerts come from the members' *snapshots*, the reports of their state that the dashboard polls.
-//! `ObservedMember::live_snapshot` returns a member's last snapshot if the member is up.
+//! A member's last snapshot is *live* if the member is up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

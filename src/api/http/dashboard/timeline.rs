@@ -31,7 +31,6 @@ pub(super) async fn answer(
         caller.shared.viewer_permit().ok_or(Failure::new(StatusCode::SERVICE_UNAVAILABLE, busy))?;
     let invalid = "cannot read the query: expected shard=N and NODE=CURSOR";
     let (shard, cursors) = parse(query).ok_or(Failure::new(StatusCode::BAD_REQUEST, invalid))?;
-    // `clock_zero` is the zero of the node's clock here, not a mode's epoch.
     let uptime_ms =
         |instant: Instant| millis(instant.saturating_duration_since(node.host().clock_zero));
     let requested_at = Instant::now();

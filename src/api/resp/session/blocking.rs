@@ -26,8 +26,8 @@ pub(super) fn may_block(command: &Command, arguments: Arguments<'_>) -> bool {
 }
 
 impl Session {
-    /// Stores a blocking command in `self.blocking_command` for the event loop to run, or writes an error reply if the command
-    /// is refused. An asynchronous `FLUSHDB` or `FLUSHALL` in eventual mode takes this path too.
+    /// Sets `self.blocking_command` for the event loop to run, or writes an error reply if the command is refused. An
+    /// asynchronous `FLUSHDB` or `FLUSHALL` in eventual mode takes this path too.
     pub(super) fn prepare_blocking(
         &mut self,
         shared: &Shared,

@@ -255,7 +255,7 @@ pub(super) fn reply_members(shared: &Shared, replies: &mut Replies) {
     }
 }
 
-/// `QUORUMOR.DIGEST`: the node's version vector, both as a hash (`reply_digests`) and by origin, and the fingerprint of its
+/// `QUORUMOR.DIGEST`: the node's version vector, both as a hash (`digest`) and by origin, and the fingerprint of its
 /// data. Nodes with equal hashes hold the same writes, so different fingerprints then mean corruption.
 ///
 /// A partitioned node replies with a list that has one entry for each of its replicas.
@@ -292,7 +292,7 @@ fn write_digest_entries(shard: &Shard, replies: &mut Replies) {
         replies.map(3);
         replies.bulk("origin");
         replies.bulk(origin.to_string());
-        // The node holds all of the origin's writes up to `sequence_numbers-to`. Between that and `last`, some are missing.
+        // The node holds all of the origin's writes up to `held-to`. Between that and `last`, some are missing.
         replies.bulk("held-to");
         replies.bulk_integer(sequence_numbers.dense());
         replies.bulk("last");

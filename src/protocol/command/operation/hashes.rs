@@ -1,6 +1,4 @@
-//! Hash operations. Each field is a cell, and its last write wins.
-//!
-//! Reads go through a `view` of the key. Its `names_and_values` lists the hash's fields as (name, value) pairs.
+//! Hash operations. Each field is a cell, and its last write wins. Reads go through a `view` of the key.
 
 use serde::{Deserialize, Serialize};
 

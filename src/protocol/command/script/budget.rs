@@ -255,7 +255,7 @@ impl Budget {
         Error::external(reason)
     }
 
-    /// Adds `reproducible_work` to the charges. Fails if the budget is used up or the run was stopped, so `charge(0)` only checks
+    /// Adds `work` to the charges. Fails if the budget is used up or the run was stopped, so `charge(0)` only checks
     /// that.
     pub(super) fn charge(&self, work: u64) -> mlua::Result<()> {
         self.charges.set(self.charges.get().saturating_add(work));

@@ -37,8 +37,8 @@ const HIDDEN_WORK_IGNORED: u64 = 8;
 /// the meter's tables.
 const VALUE_WORK: u64 = 20;
 
-/// The first `UNMEASURED_STRINGS_MAX` strings of up to `SHORT_BYTES` in a pass are not measured, which spares most scripts
-/// the cost. `charge_metered.lua` has the same two numbers.
+/// The first `UNMEASURED_STRINGS_MAX` strings of up to `SHORT_BYTES` in a pass are not measured, which spares most
+/// scripts the cost. `meter.lua` has the same two numbers.
 const UNMEASURED_STRINGS_MAX: u32 = 64;
 const SHORT_BYTES: usize = 64;
 
@@ -93,7 +93,7 @@ pub(super) fn operand_work(bytes: &[u8]) -> u64 {
     (bytes.len() / COMPARED_BYTES_PER_UNIT + digits / 4 + 2 * zeros) as u64
 }
 
-/// Adds the functions through which `charge_metered.lua` and `exact.lua` report work to `native`, the table of Rust functions
+/// Adds the functions through which `meter.lua` and `exact.lua` report work to `native`, the table of Rust functions
 /// for the sandbox.
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
     let shared_budget = Rc::clone(budget);

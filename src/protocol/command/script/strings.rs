@@ -22,7 +22,7 @@ const CALL_WORK: u64 = 20;
 /// The work charged for getting a `gsub` replacement from a table or function.
 const CALLBACK_WORK: u64 = 40;
 
-/// The registry name of the function in `charge_metered.lua` that gets a `gsub` replacement.
+/// The registry name of the function in `meter.lua` that gets a `gsub` replacement.
 pub(super) const REPLACE_FUNCTION: &str = "replace";
 
 /// A text that a script searches, with the interpreter and budget for doing so.
@@ -298,7 +298,7 @@ impl Search<'_> {
     ) -> mlua::Result<()> {
         let mut values = self.captures_or_whole(found)?;
         let value: Value = match replacement {
-            // From wire level 22, scripts run with the meter (see `charge_metered`). Level 21 must keep the direct calls below.
+            // From wire level 22, scripts run with the meter (see `meter`). Level 21 must keep the direct calls below.
             _ if self.budget.is_metered() => self.call_protected(replacement, values)?,
             Value::Function(function) => function.call(values)?,
             Value::Table(table) => table.get(values.pop_front())?,

@@ -148,7 +148,7 @@ fn table_bytes_max(cells: usize) -> usize {
     SHORT_BYTES_MAX + cells * TABLE_BYTES_PER_CELL
 }
 
-/// Encodes the directory entry of a cell that begins at `cell_offset` in the cells section: 15 bits of offset, one bit that
+/// Encodes the directory entry of a cell that begins at `offset` in the cells section: 15 bits of offset, one bit that
 /// says whether the cell is live, and a one-byte hash of its sequence number.
 #[inline]
 fn directory_entry(offset: usize, cell: CellRef<'_>) -> DirectoryEntry {

@@ -56,7 +56,7 @@ const ROLES_BY_INDEX: [Role; ROLES] = {
     [Deadline, EndMarker, Count, Hash, Set, List, Sorted, Other]
 };
 
-/// A directory entry: 15 bits for the cell's offset, one bit that says whether it is live, and the [`dot_tag`] of its dot.
+/// A directory entry: 15 bits for the cell's offset, one bit that says whether it is live, and its [`dot_tag`].
 type DirectoryEntry = [u8; 3];
 /// The bit of a directory entry's first two bytes that marks a live cell.
 const LIVE: u16 = 1 << 15;

@@ -81,7 +81,7 @@ impl InputHandler<'_> {
     }
 
     /// Moves this node to the generation in `lineage`. While the recovery that created that generation is still
-    /// running, `lineage.recovery` describes it: its coordinator, its survivors, and the target number of voters
+    /// running, `lineage.merging` describes it: its coordinator, its survivors, and the target number of voters
     /// (`wanted`). In that case this begins step 1: the node leaves the old log.
     pub(super) fn join_generation(&mut self, lineage: Lineage) {
         self.with_control(|control, cx| control.generations.move_to_generation(cx, lineage));
@@ -94,8 +94,8 @@ impl InputHandler<'_> {
             return self.enter_generation();
         }
         // A damaged or resyncing node normally waits for a peer's full copy, but a coordinator may have no such peer
-        // left. `FinishResyncWithOwnData` therefore ends its resync with only its own data. A damaged coordinator first begins a
-        // resync, so that there is one to end.
+        // left. It therefore ends its resync with only its own data. A damaged coordinator first begins a resync, so
+        // that there is one to end.
         if self.state.integrity().is_damaged() {
             self.effects.push(Effect::Resync(Distrust::Asked, None));
         }

@@ -33,8 +33,7 @@ pub(crate) fn delete_expired(
 ) {
     let (state, store) = (&*writer.state, writer.state.store());
     let Some(mut late_dots) = store.withheld_late_dots().cloned() else { return };
-    // List all keys that have expired by now, from the earliest possible (deadline, slot). A `KeyId` is a key's number
-    // in the store.
+    // List all keys that have expired by now, from the earliest possible (deadline, key ID).
     let expired = store.expiring_from((0, KeyId(0)), state.wall());
     let mut keys: Vec<_> = expired.filter_map(|(_, slot)| store.key_by_id(slot)).collect();
     keys.sort_unstable();

@@ -19,7 +19,7 @@
 //! - `Unknown`: the node has a new directory, and so no previous start to compare with (see `inherit_flag`).
 //!
 //! A new cluster that starts in strong mode is a separate case, in the module `start`. In this file, `has_group` means
-//! that the cluster has voters, and `exchanges_writes_with` that a member is this node or exchanges writes with it.
+//! that the cluster has voters, and `exchanges_writes_with` is also true for this node itself.
 
 use std::time::Duration;
 

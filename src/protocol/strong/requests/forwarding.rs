@@ -139,7 +139,7 @@ impl Requests {
         let links = hard_state.ledger.voter_set.values().filter_map(|node| peers.live(*node));
         let shortest_round_trip = links.map(|link| link.round_trip).min().unwrap_or_default();
         let rank = |(voter, node): (&Voter, &NodeId)| {
-            // Skip a voter that sends no data (`withholds_data`), because it is resyncing or has late writes.
+            // Skip a voter that withholds its data because it is resyncing or has late writes.
             let link = peers.live(*node).filter(|link| !link.withholds_data)?;
             // A voter drops this node's requests until a handshake has told it this node's current origin.
             let may_drop_requests = !peers.knows_us_as(*node, state.config().origin);

@@ -100,7 +100,7 @@ impl Queue {
         }
     }
 
-    /// Replaces the run that is being submitted by `current_run`, and returns the old one.
+    /// Replaces the run that is being submitted with `run`, and returns the old one.
     pub(super) fn swap_run(&mut self, run: RequestList) -> RequestList {
         std::mem::replace(&mut self.current_run, run)
     }

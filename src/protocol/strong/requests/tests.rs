@@ -111,8 +111,8 @@ fn all_requests_of_a_large_message_are_resent_together() {
         now: Time::START,
         output: &mut Output::default(),
     };
-    // The first voter replies to only the second request, saying that it has no quorum (`close_for_retry_elsewhere`). Yet both requests
-    // go to the next voter, in their order.
+    // The first voter replies to only the second request, saying that it has no quorum. Yet both requests go to the
+    // next voter, in their order.
     assert!(forwarded.close_for_retry_elsewhere(cx, voters[0], sent[1].0, &voters));
     let (to, messages) = forwarded.resend(cx, &voters).unwrap();
     assert!(to == voters[1] && messages.eq([sent]));

@@ -28,7 +28,7 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    /// Starts `size` machines with `consistency_flag`, each once the previous one is ready.
+    /// Starts `size` machines with `flag`, each once the previous one is ready.
     pub(super) fn new(size: usize, flag: Option<Mode>) -> Self {
         let in_memory = false;
         Self::with_options(size, flag, in_memory, None)
@@ -182,7 +182,7 @@ impl Fleet {
         }
     }
 
-    /// Crashes one machine, starts it with `consistency_flag`, and returns as soon as it is ready.
+    /// Crashes one machine, starts it with `flag`, and returns as soon as it is ready.
     pub(super) fn restart(&mut self, machine: usize, flag: Option<Mode>) {
         self.crash(machine);
         self.start_with_flag(machine, flag);
@@ -200,7 +200,7 @@ impl Fleet {
         self.await_ready(machine);
     }
 
-    /// Crashes all machines, starts them with `consistency_flag`, and waits until they are ready.
+    /// Crashes all machines, starts them with `flag`, and waits until they are ready.
     pub(super) fn restart_together(&mut self, flag: Option<Mode>) {
         let machines = 0..self.nodes.len();
         machines.clone().for_each(|machine| self.crash(machine));
@@ -338,7 +338,7 @@ fn run_random_actions(seed: u64) {
         eprintln!("seed {seed}: action {action}, {flag:?}, {order:?}, in {mode} mode");
         match action {
             0..=2 => {
-                // All machines restart with `consistency_flag`: together, in turn, or in turn with wiped directories.
+                // All machines restart with `flag`: together, in turn, or in turn with wiped directories.
                 if action == 0 && !fleet.in_memory {
                     fleet.restart_together(flag)
                 } else if action == 2 {

@@ -10,7 +10,7 @@ const MEMORY_LIMIT: usize = 32 << 20;
 const TAILS_BYTES_MAX: usize = MEMORY_LIMIT / 8;
 const VALUE_BYTES: usize = 100_000;
 
-/// Starts three voters under [`MEMORY_LIMIT`], each beside 15 other shards whose tails take `other_replicas_bytes` each. Returns
+/// Starts three voters under [`MEMORY_LIMIT`], each beside 15 other shards whose tails take `other_bytes` each. Returns
 /// the cluster and the index of a backup.
 fn memory_limited_cluster(other_bytes: usize) -> (Cluster, usize) {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);

@@ -1,9 +1,9 @@
 //! Decides whether a node's data is complete enough for a backup.
 //!
-//! A node that knows that its copy is partial refuses, so that a good backup is not replaced by a bad one. A `MissingData` is
-//! the reason why a copy is known to be partial. A node that may only be stale makes the backup with a warning, because
-//! operators must be able to rescue data from broken clusters. In a partitioned cluster, each replica also checks its
-//! own copy when the backup asks it (module `transfer`).
+//! A node that knows that its copy is partial (`MissingData`) refuses, so that a good backup is not replaced by a bad
+//! one. A node that may only be stale makes the backup with a warning, because operators must be able to rescue data
+//! from broken clusters. In a partitioned cluster, each replica also checks its own copy when the backup asks it
+//! (module `transfer`).
 
 use crate::protocol::diagnosis::Service;
 use crate::protocol::model::replica_state::MissingData;

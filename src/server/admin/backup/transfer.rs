@@ -87,8 +87,7 @@ pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Resul
 }
 
 /// Returns the replica's version vector, and whether it can be a backup's source: it must serve requests, and must not
-/// know of any data that it lacks (a `missing_data`). With `reads_first`, a replica in strong mode first catches up with the
-/// log.
+/// know of any data that it lacks. With `reads_first`, a replica in strong mode first catches up with the log.
 async fn describe(replica: &Replica, reads_first: bool) -> Described {
     let is_eventual = || replica.is_local();
     if reads_first && !is_eventual() && replica.lock().shard().has_quorum() {

@@ -58,7 +58,7 @@ pub(in crate::sim::partitioned) fn check_deletion(
     Ok(())
 }
 
-/// Marks the writes of eventual mode whose last copy a node's crash has lost. `vectors_before_crash` has the version vectors
+/// Marks the writes of eventual mode whose last copy a node's crash has lost. `crashed_vectors` has the version vectors
 /// that the node's replicas had just before the crash.
 pub(in crate::sim::partitioned) fn mark_lost_writes(
     world: &World,

@@ -174,7 +174,7 @@ fn summarize(all: &[(Id, Pending)]) -> Answer {
     ])
 }
 
-/// `XCLAIM key group consumer min-idle_ms id [id ...] [options]`.
+/// `XCLAIM key group consumer min-idle-time id [id ...] [options]`.
 pub(in crate::protocol::command) fn xclaim(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
@@ -254,7 +254,7 @@ pub(in crate::protocol::command) fn xclaim(
     Ok(Answer::collect_bounded(Answer::Array, claimed))
 }
 
-/// `XAUTOCLAIM key group consumer min-idle_ms start [COUNT count] [JUSTID]`.
+/// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`.
 pub(in crate::protocol::command) fn xautoclaim(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
