@@ -7,11 +7,11 @@
 //! - keeps the window at or above [`WINDOW_BYTES_MIN`], unless queueing delay shows that the loss is due to congestion;
 //! - treats persistent congestion as an ordinary loss;
 //! - adds a *probe allowance* to the window. While a link is silent, `outage.rs` probes it with tiny datagrams. Each
-//!   probe raises the allowance by 2 packets, so that it can be sent even if the window is full. A response resets the
+//!   probe adds 2 packets to the window, so that it can be sent even if the window is full. A response resets the
 //!   allowance.
 //!
-//! Invariant: on a link that merely has little bandwidth, queueing delay builds up, and Cubic can then shrink the
-//! window as usual, down to `QUEUEING_WINDOW_PACKETS_MIN`.
+//! On a link that merely has little bandwidth, queueing delay builds up, and Cubic can then shrink the window as usual,
+//! down to `QUEUEING_WINDOW_PACKETS_MIN`.
 //!
 //! Source: RFC 9002, section 7.6 (persistent congestion), which is designed for the internet.
 
@@ -26,7 +26,7 @@ use quinn_proto::RttEstimator;
 
 use super::outage::OUTAGE_POLL_INTERVAL;
 
-/// The initial window. It is sized for a switch's buffer, instead of the internet's 14 kB.
+/// The initial window. It is sized for an Ethernet switch's buffer, instead of the internet's 14 kB.
 const WINDOW_BYTES_INITIAL: u64 = 128 << 10;
 /// The minimum window in bytes: about 20 Ethernet packets, or 250 ms of a 1 Mbit/s link.
 const WINDOW_BYTES_MIN: u64 = 32 << 10;

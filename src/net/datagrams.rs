@@ -45,7 +45,7 @@ impl Datagrams {
         let Transmit { destination, contents, segment_size, src_ip, .. } = *transmit;
         let sent = match self {
             Self::Batched { state, is_wildcard } => {
-                // Set an IPv4 source ourselves if there is no GSO, as on macOS. On Windows, `send_from` declines.
+                // Set an IPv4 source ourselves if there is no GSO, as on macOS. On Windows, `send_from` returns `None`.
                 if *is_wildcard
                     && state.max_gso_segments() == 1
                     && segment_size.is_none()

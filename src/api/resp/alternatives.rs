@@ -1,6 +1,7 @@
 //! What to use in place of the Redis commands that are left out by design.
 
-/// Returns the advice for an unsupported command, given its lower-case name.
+/// Returns the advice for an unsupported command, given its lower-case name. A bar separates a command from its
+/// subcommand, as in `module|load`.
 pub(super) fn advice(name: &str) -> Option<&'static str> {
     Some(match name {
         _ if name.starts_with("geo") => {

@@ -84,8 +84,8 @@ const NO_PASSWORD: &str = "ERR AUTH <password> called without any password confi
 pub enum Pause {
     /// Everything that arrived has been executed.
     Drained,
-    /// The reply buffer is full, the next request cannot execute yet, or a blocking command must run first. Send the
-    /// replies, then run again.
+    /// The reply buffer is full, too many replies are deferred, the next request cannot execute yet, or a blocking
+    /// command or a deferred reply must come first. Send the replies, then run again.
     Full,
     /// The client waits for a write to replicate. Send the replies, perform the wait, pass its result to
     /// `Session::on_wait_finished`, then run again.
@@ -225,7 +225,9 @@ impl Session {
         shared.monitors.set_monitoring(self.connection_id, false);
     }
 
-    /// Whether the next request is held, and should be retried after a pause.
+    /// Whether the next request is held for a shard's lock, for a replica that is loading, or for the lookup of a
+    /// script, and so should be retried after a pause. It is false for a request that is held only behind this client's
+    /// earlier commands, or behind blocked clients (see `precedence`).
     pub(super) fn is_request_held(&self) -> bool {
         self.waits_for_lock || self.loading_gate.is_holding() || self.script_lookup.is_holding()
     }
@@ -537,7 +539,7 @@ impl Session {
         if has_blocked_clients && !self.may_pass_blocked_clients(shared, call) {
             return SessionFlow::Retry;
         }
-        // An asynchronous flush in eventual mode runs in the background, like a blocking command.
+        // In eventual mode, `FLUSHALL ASYNC` and `FLUSHDB ASYNC` run in the background, like a blocking command.
         let may_block = blocking::may_block(command, arguments)
             || (call.is_async_flush() && batch.requests.router.mode() == Mode::Eventual);
         // A transaction in flight may contain a `SELECT`, which is undone if the transaction aborts. Two kinds of
@@ -746,8 +748,8 @@ impl Session {
             return SessionFlow::Continue;
         };
         let dot = self.writes.last().map(|write| write.dot);
-        // In a partitioned cluster (the first case), the client's writes may have gone to different replicas, so a copy
-        // of the last write does not imply copies of the others. Wait for all of them there.
+        // `Remote` means that the cluster is partitioned. The client's writes may then have gone to different replicas,
+        // so a copy of the last write does not imply copies of the others. Wait for all of them there.
         self.wait_target.writes = match batch.execution_target() {
             ExecutionSite::Remote => self.writes.all(),
             ExecutionSite::Local | ExecutionSite::Queueing => {

@@ -33,7 +33,7 @@ const CSV_COLUMNS: &str = "consistency workload layout.name layout.shards layout
     convergence_ms.max convergence_ms.n convergence_ms.censored replicas_equal others_percent";
 
 impl Report {
-    /// The table, which fits 80 columns, with text that is wrapped at `columns`.
+    /// Returns the table and the text around it. The table always fits 80 columns. The text is wrapped at `columns`.
     pub(crate) fn text(&self, columns: usize) -> String {
         let line = |cells: [&str; 8]| {
             let [layout, nodes, threads, measured, projected, p50, max, replicas] = cells;

@@ -1,5 +1,5 @@
-//! Defines a *point*: the full description of one experiment, with one value for each parameter that `compare` can
-//! vary. Runs on real, simulated and attached (already running) clusters all take a `Point`.
+//! Defines a *point*: one configuration that `compare` measures, with one value for each parameter that it can vary.
+//! Runs on real, simulated and attached (already running) clusters all take a `Point`.
 //!
 //! Most of its parameters are in three types. `CompareConfig` has the load, `Configuration` the mode, strategy, network
 //! profile and cluster size, and `Conditions` the optional rest, such as failures.
@@ -27,7 +27,7 @@ use crate::text::printable;
 /// The profile name that stands for an attached cluster's own network.
 pub(in crate::lab) const ATTACHED_PROFILE_NAME: &str = "attached";
 
-/// One experiment.
+/// One measured configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct Point {
     /// The workload, interval and fan-out. Its lists of modes, strategies and links are not used.
@@ -36,8 +36,9 @@ pub(crate) struct Point {
     pub(crate) configuration: Configuration,
     /// The kind of clock that stamps writes.
     pub(crate) clock: Clock,
-    /// The compared scheme (replicated, partitioned or both), with its numbers of shards and replicas. Present only if
-    /// the experiment compares layouts. `Point::layout` gives the setting that the nodes need for it.
+    /// The point's scheme, with its numbers of shards and replicas: replicated, partitioned, or both (several shards,
+    /// with several copies each). Present only if the experiment compares layouts. `Point::layout` gives the setting
+    /// that the nodes need for it.
     pub(crate) shape: Option<Shape>,
     pub(crate) conditions: Conditions,
     /// Whether each write has its own key, as with `--missed` and `--program`. If writes shared keys, an overwritten
@@ -68,7 +69,7 @@ pub(crate) struct Conditions {
     pub(crate) down: usize,
     /// The K of `rumor:K`, if writes spread by rumor mongering.
     pub(crate) rumor: Option<u8>,
-    /// What a client of eventual mode additionally waits for.
+    /// In eventual mode, what a client waits for beyond the local reply.
     pub(crate) guarantee: Option<Guarantee>,
     /// Whether each client reads its write at another peer.
     pub(crate) reads_back: bool,
@@ -215,8 +216,8 @@ impl Point {
         self.initial_node_count() - usize::from(self.has_non_voter)
     }
 
-    /// Whether the experiment reads at a backup but has none. That is so with fewer than three voters, because an even
-    /// number of voters is rounded down.
+    /// Whether the point reads at a backup but has none. An even number of voters is rounded down, so two voters become
+    /// one, and a backup needs three.
     pub(crate) fn lacks_backup(&self) -> bool {
         self.conditions.read_at == Some(ReadAt::Backup)
             && self.layout().map_or(self.voter_count(), Layout::replicas) < 3

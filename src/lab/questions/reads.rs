@@ -10,7 +10,7 @@ use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::row::Row;
 
 /// Runs at a fixed request rate, and compares modes and read locations. It can also measure a running cluster
-/// (`--attach`), and needs no action from the user then, such as making a node fail.
+/// (`--attach`), and then runs unattended: the user need not make a node fail, for example.
 pub(super) const QUESTION: Question = Question {
     name: "reads",
     default_flags: "--read-at=primary,backup,non-voter,local --consistency=strong --profiles=wifi",

@@ -107,7 +107,7 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
 }
 
 /// Adds two numbers given as text. If both fit the fixed-point format, they are rounded to `FRACTION_DIGITS` and added
-/// exactly in decimal, as users expect and as a Redis with 128-bit floats computes it.
+/// exactly in decimal. That is what users expect, and it matches Redis where `long double` has 128 bits.
 pub(crate) fn add_floats(one: &[u8], other: &[u8]) -> Result<String, FloatSumError> {
     let (first, second) = (float(one), float(other));
     let (Some(first), Some(second)) = (first, second) else { return Err(FloatSumError::NotFloat) };
@@ -181,6 +181,7 @@ pub(crate) fn index_range(start: i64, end: i64, length: usize) -> Option<Range<u
 }
 
 /// Like [`index_range`], for the bytes of a string. If `end` lies before the string, Redis clamps it to the first byte.
+/// As in Redis, two negative indexes in reverse order select nothing, even if both would be clamped to 0.
 pub(crate) fn string_index_range(start: i64, end: i64, length: usize) -> Option<Range<usize>> {
     if start < 0 && end < 0 && start > end {
         return None;

@@ -6,7 +6,8 @@
 //! member advances each part only after it has the previous one from all members:
 //! 1. `clock_floor` and `stable_dots`: "my clock has reached this time, and all members have these dots."
 //! 2. `purgeable`: "every member knows that these keys have expired."
-//! 3. `agreed`: "every member has declared these keys purgeable." A key is purged once all members list it here.
+//! 3. `agreed`: "every member has declared these keys purgeable." A key is purged once every member's `agreed` covers
+//!    it.
 //!
 //! `lifecycle::expiry` has the protocol.
 
@@ -129,7 +130,7 @@ impl Purgeable {
     }
 }
 
-/// The reserved key that stores the watermarks, one cell per member.
+/// The reserved key that stores the watermarks, one cell per member. It keeps its released name.
 pub(crate) const WATERMARKS_KEY: &[u8] = b"\0quorumor/passed";
 
 /// How long a key is kept after it expires, unless a member is short of memory. It exceeds both the clock skew within a

@@ -1,7 +1,7 @@
 //! A *slab*: an array of records of one size, each of which is a small key packed into bytes. A removal moves the last
 //! record into the hole, so memory use follows the number of records.
 //!
-//! The records lie in *blocks*, separate allocations of a fixed size, so that a large slab grows without being copied.
+//! The records lie in *blocks*, separate allocations of up to 8 KiB, so that a large slab grows without being copied.
 
 use super::index::KeyId;
 use super::last_use::LastUse;
@@ -100,7 +100,8 @@ impl Slab {
             self.metas.shrink_to(2 * self.metas.len());
         }
         let meta = self.metas.swap_remove(index as usize);
-        // Keys that grow leave many slabs empty, so an empty slab frees all its memory.
+        // A growing key moves through slabs of ever larger records, and leaves many of them empty. So an empty slab
+        // frees all its memory.
         if self.metas.is_empty() {
             *self = Self::new(self.record_bytes);
         }

@@ -174,7 +174,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the cell with this dot. `cell_index` comes from the dot index. Only a large key uses it.
+    /// Returns the cell with this dot. `cell_index` comes from the dot index. Only an unpacked key whose cells are in
+    /// the large form uses it.
     #[inline]
     pub(super) fn find_by_dot(&self, dot: Dot, cell_index: u32) -> Option<CellView<'a>> {
         match self {
@@ -227,7 +228,8 @@ impl<'a> View<'a> {
     fn unpacked_range(&self, role: Role) -> Range<'a> {
         let (from, to) = role.range();
         let cells = self.fields().filter(|it| it.live_count(role) > 0).map(|fields| {
-            // A list can usually be read from its own order of elements. Everything else is a range of fields.
+            // A list keeps its elements in order, so read them directly. That fails for a small key that also has
+            // tombstones or other cells. Such a list, like every other role, is read as a range of fields.
             let list_elements =
                 (role == Role::List).then(|| fields.cells.list_elements(fields.live_count(role)));
             let by_name = || fields.cells.range(Bound::Included(&from), Bound::Excluded(&to));
@@ -291,8 +293,10 @@ impl<'a> View<'a> {
         }
         if self.has_end_markers() {
             // The key has expired before, so record the latest expiry that the writer knows of. An end marker
-            // supersedes older cells, but not those whose writer knew of its expiry. The write then has the same effect
-            // at a replica that still has the marker as at one that has collected it.
+            // supersedes older cells, but not those whose writer knew of its expiry. For example, the key expires at T,
+            // a client sets it again here, and another node's marker for T arrives later with a higher stamp. The new
+            // value survives, because its context has T. The write thus has the same effect at a replica that still has
+            // the marker as at one that has collected it.
             for (deadline, cell) in self.end_markers() {
                 let (writer_seen, beaten_dots) = cell.causal_context();
                 seen.insert_expired_until(
@@ -353,8 +357,8 @@ impl<'a> CellView<'a> {
         self.as_cell_ref().dot()
     }
 
-    /// Returns both parts of the causal context: the dots that the cell's writer had seen, and its `beaten_dots`, of
-    /// the further versions that lost to this cell when this replica merged them.
+    /// Returns both parts of the causal context: the dots that the cell's writer had seen, and `beaten_dots`, the dots
+    /// of the other versions that this cell has beaten in merges at this replica.
     #[inline]
     pub(super) fn causal_context(&self) -> (Cow<'a, Seen>, Cow<'a, Seen>) {
         match self {

@@ -99,8 +99,8 @@ impl Applier<'_> {
         })
     }
 
-    /// Applies the calls of one entry. `proposer_incarnation` is the random id that the proposing voter drew at its
-    /// start, and that voter has assigned the `entry_number`. `ttl_start` is the result of [`Self::admit_entry`], so
+    /// Applies the calls of one entry. `proposer_incarnation` is the random id that the proposer drew when it started
+    /// to vote, and the proposer has assigned the `entry_number`. `ttl_start` is from [`Self::admit_entry`], so
     /// `None` means that the entry is void.
     ///
     /// If this voter has proposed the entry, returns the calls that it must submit again: all of them if the entry is
@@ -115,9 +115,9 @@ impl Applier<'_> {
     ) -> Vec<(Requester, Call)> {
         let is_own_entry = Some(proposer_incarnation) == self.log.incarnation();
         let call_count = calls.len();
-        // Requesters wait here only for this voter's own entries, and only until it gives an entry up. `ttl_check` has
-        // the time from which the entry's TTLs count. The voters' clocks must confirm that time before a call that has
-        // set a TTL is answered (`requests::leases`).
+        // An entry has waiting requesters only at its proposer, and only until the proposer gives it up, as after a
+        // timeout. `ttl_check` has the time from which the entry's TTLs count. The voters' clocks must confirm that
+        // time before a call that has set a TTL is answered (`requests::leases`).
         let (requesters, ttl_check) = if is_own_entry {
             self.requests.remove_proposed(entry_number)
         } else {
@@ -138,9 +138,9 @@ impl Applier<'_> {
             }
             let Some((call, decoded_call)) = calls.next().zip(decoded_calls.next()) else { break };
             let requester = requesters.next();
-            // Skip a void call, and tell its requester that it was not applied, so that it can be sent again. That
-            // would be wrong if its ticket is spent, because an earlier copy may have been applied. Such a call
-            // continues to `apply_once`, which replies without executing it.
+            // Skip a void call, and tell its requester that it was not applied, so that it can be sent again. The
+            // exception is a call with a spent ticket: an earlier copy may have been applied, so "not applied" could be
+            // false. Such a call continues to `apply_once`, which replies without executing it.
             if let Some(current_author) =
                 call.author.and_then(|author| self.raise_cutoff_or_void(author))
                 && !self.is_ticket_spent(&call)
@@ -161,7 +161,7 @@ impl Applier<'_> {
                 self.apply_or_replay(&call, decoded_call, ttl_start, needs_reply);
             match requester {
                 Some(requester) => {
-                    // Confirm the start that this call's TTL really has. If that is before the entry's start, the call
+                    // Check the TTL start of this call, not that of the entry. If the call's start is earlier, the call
                     // is a repeat, and an earlier copy has set the TTL.
                     let ttl_check = ttl_check.zip(applied_ttl_start).map(|(entry_check, start)| {
                         TtlStartCheck { start, is_repeat: start < entry_check.start, ..entry_check }
@@ -267,10 +267,10 @@ impl Applier<'_> {
                 // A proposer that was paused chooses a TTL start that is too early, so the TTL is too short. Before the
                 // reply, `requests::leases` detects that by comparing the start returned here with the voters' clocks.
                 //
-                // If the log's time is later than the proposed start, the TTL counts from the log's time, but this
-                // still returns the proposed start. The log's time lags the real time, so it may be too early as well.
-                // But it is nearer to the voters' clocks, so their difference from it would pass as clock skew, and the
-                // pause would go unnoticed.
+                // Return the proposed start even if the log's time is later, and the TTL therefore counts from the
+                // log's time. Suppose that the proposed start is 3 s too early, and that the log's time lags the real
+                // time by 40 ms. The TTL is then 40 ms too short. A check of the log's time would accept those 40 ms as
+                // clock skew. Only the proposed start reveals the pause.
                 let proposed_start = Some(task.context.ttl_start).filter(|start| start.0 > 0);
                 let ttl_start = sets_ttl.then(|| proposed_start.unwrap_or(moment.wall));
                 (outcome.with_writes(self.write_as_log(cells)), ttl_start)

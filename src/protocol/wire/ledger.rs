@@ -17,8 +17,8 @@
 //! The *base* is the set of writes that the strong epoch began with. A write from before the last strong epoch is
 //! *late* if that epoch's base lacks its dot, for example because its node was offline during the switch.
 //!
-//! Late writes cannot merge with the cells that commands write below wire level 24. A strong epoch that began below
-//! that level is called a *legacy* epoch.
+//! Below wire level 24, commands write cells in a form with which late writes cannot merge. A strong epoch that began
+//! below that level is called a *legacy* epoch.
 //!
 //! # Time
 //! All voters must expire keys at the same point in the log. So the log has a time of its own, which the entries carry
@@ -78,7 +78,7 @@ pub(crate) enum Phase {
         members: Vec<NodeId>,
         /// The voter that proposed the switch.
         by: Voter,
-        /// The members that are explicitly left out, each with its current incarnation.
+        /// The members that are explicitly left out, each with its current incarnation in the roster.
         #[serde(default)]
         without: Vec<(NodeId, u64)>,
     },
@@ -176,8 +176,9 @@ pub struct Call {
     #[serde(default)]
     pub(crate) author: Option<Author>,
     /// How long ago the client's node received the call. That node sets it when it sends the call again to another
-    /// voter, which may answer from its reply cache. From the age, the voter can tell whether a TTL that the first copy
-    /// has set began before the client sent the call. Never in the log. Level 29.
+    /// voter, which may answer from its reply cache. From the age, that voter computes when the call was received. If
+    /// the first copy has set a TTL that began earlier, the TTL is too short, and the client gets `UNKNOWN`. Never in
+    /// the log. Level 29.
     #[serde(default)]
     pub(crate) age: Option<Duration>,
     /// Set when a voter returns the call unexecuted because it has no disk space for it. Never in the log. Level 29.
@@ -285,8 +286,8 @@ impl From<CallRef<'_>> for Call {
 pub(crate) enum Entry<'a> {
     /// Clients' operations, in this order.
     Calls {
-        /// The proposing voter's incarnation. With `number`, it lets the proposer match the entry to its waiting
-        /// clients.
+        /// The proposing voter's incarnation, the random number that it drew when it started to vote. With `number`, it
+        /// lets the proposer match the entry to its waiting clients.
         by: u64,
         /// Counts the entries of that incarnation.
         number: u64,
@@ -377,7 +378,8 @@ impl Ledger {
 
     /// Whether this late cell can merge. It cannot in these cases:
     /// - The last strong epoch is a legacy epoch, or the cell missed an earlier legacy epoch.
-    /// - A log wrote the cell. The writes of a strong epoch are normally in the next one's base, so that log was lost.
+    /// - The cell is from a strong epoch. It can be late only if that epoch's log was lost, because otherwise it is in
+    ///   the next strong epoch's base.
     /// - The mode is strong, so the cell must go through the log, but it is too large for an entry.
     pub(crate) fn can_merge_late_cell(&self, stamp: Stamp, cell: &CellWrite) -> bool {
         let fits = self.mode() == Mode::Eventual || cell.bytes() <= LATE_CELL_BYTES_MAX;

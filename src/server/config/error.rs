@@ -16,7 +16,7 @@ pub enum StartError {
          listen on 127.0.0.1"
     )]
     NeedsSecret {
-        /// The address.
+        /// The address to listen on.
         listen: SocketAddr,
     },
     /// The links cannot be set up.
@@ -25,7 +25,7 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The journal stopped before the start was recorded.
+    /// The journal stopped before the start-up records were durable.
     #[error(transparent)]
     Stopped(#[from] Stopped),
     /// The identity in the data directory is damaged.

@@ -80,7 +80,7 @@ impl Sharing {
 
 impl Replica {
     /// Flushes the shard if any other batch has left output in it. `own` is the handle on the caller's own unflushed
-    /// output, which alone causes no flush. Call it before any work that may take long, because the other batches'
+    /// output, which does not count. Call it before any work that may take long, because the other batches'
     /// replies wait for the flush. If it flushes, returns the journal position that replies must wait for.
     #[inline]
     pub(crate) fn flush_other_batches(

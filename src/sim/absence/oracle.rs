@@ -127,7 +127,7 @@ impl JournaledWrite {
         self.replaces_expired |=
             role::supersedes_older_cells(&cell.field) && has_expired && !was_purged;
         // A *filler* is a tombstone that only uses up a dot. In strong mode, a write that creates a key begins with
-        // one.
+        // one, unless it has something to clear, such as an old TTL (see `prepare_new_key`).
         self.starts_key_anew |= role::clears_stored_cells(&cell.field) || role::is_filler(cell);
         self.has_end_marker |= Role::of(&cell.field) == Role::EndMarker;
         self.has_value |= cell.content.value().is_some();

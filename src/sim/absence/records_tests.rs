@@ -1,4 +1,4 @@
-//! Tests that a conflict is recorded exactly when a write is no longer visible to a read of the whole key.
+//! Tests that a conflict is recorded exactly when a concurrent write hides another from a read of the whole key.
 //!
 //! A `CheckedLan` is a simulated cluster of servers, which stay in the *office*, and two *laptops*. In most tests one
 //! laptop leaves, which partitions the cluster. Both sides write the same key, and the laptop returns.

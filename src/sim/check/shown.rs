@@ -1,7 +1,7 @@
 //! Checks the version of a key that a node *shows*, that is, returns to a read.
 //!
 //! After every simulation step that may have changed a key, the node's version is compared with its previous one, and
-//! with that of the `Oracle` (the reference model). Three checkers use that read:
+//! with that of the `Oracle` (the reference model). There are three checkers:
 //! - `shown`: the version is exactly the greatest write that reached the node, unless the node has collected a delete.
 //! - `order`: its stamp only increases. An undone delete is reported with its own failure text.
 //! - `invented`: its value is the one that was written with this stamp.

@@ -1,8 +1,8 @@
 //! Replaces a primary that is down or silent, even if clients write too little to make the library replace it.
 //!
 //! The library demotes a primary once 8 slots were decided without it, and the demotion takes effect 64 slots later.
-//! Until then every write first waits for that primary in vain, and with few writes this lasts long. A change of the
-//! voter set is delayed in the same way, even in eventual mode.
+//! Until then every write first waits for that primary in vain, and with few writes those slots take a long time. A
+//! change of the voter set is delayed in the same way, even in eventual mode.
 //!
 //! So one backup uses up those slots by proposing empty entries, in as many slots at a time as the library allows. That
 //! is a *takeover*.
@@ -22,8 +22,8 @@ use crate::protocol::wire::ledger::Entry;
 /// is enough for four demotions in a row.
 const ATTEMPT_SLOTS_MAX: u64 = 4 * 80;
 
-/// The pause after an attempt has filled `ATTEMPT_SLOTS_MAX` slots and the primary must still be replaced. That can happen if
-/// each voter lacks a link to a different one.
+/// The pause after an attempt has filled `ATTEMPT_SLOTS_MAX` slots and the primary must still be replaced. That can
+/// happen if every candidate for primary is unreachable from some other voter.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// An attempt to replace the primary.

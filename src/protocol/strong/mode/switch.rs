@@ -11,8 +11,8 @@
 //! A member that joins meanwhile is not fenced, but holds client requests from its first handshake on. The base may
 //! lack its earlier writes, so the driver aborts the switch if it learns of such a member before it proposes `Open`. It
 //! always learns of a member that any fenced member had in its roster: roster entries are writes in the base, and the
-//! driver fetches the base before `Open`. Otherwise the writes that the node made before its first handshake miss the
-//! switch, and merge afterwards as late writes (`late`).
+//! driver fetches the base before `Open`. If the driver does not learn of the new member in time, the switch goes
+//! ahead. The writes that this member made before its first handshake then merge afterwards as late writes (`late`).
 //!
 //! A member that `Prepare` leaves out is retired when the strong epoch begins, not before.
 //!
@@ -128,7 +128,7 @@ impl DrainProgress {
 impl Switch {
     /// Returns the members that this node waits for. During a switch, they are those that have yet to fence or drain.
     /// Otherwise they are those needed to create the first voter set, to replace lost voters, or to start a new cluster
-    /// in strong mode (`start`).
+    /// in strong mode (see the module `start`).
     pub(crate) fn waits_for(&self, view: View<'_>, voters: &Voters) -> Vec<NodeId> {
         let ledger = &view.hard_state.ledger;
         let (Phase::Preparing { members, .. }, Some(running_switch)) =
@@ -417,8 +417,9 @@ impl Switch {
             blockers: None,
         });
         for request in &mut self.requests.waiting {
-            // Several switches may have been proposed, and the log has decided this one. A request waits for its
-            // outcome only if it matches this switch.
+            // Several switches may have been proposed, and the log has decided this one. A request that asks for the
+            // same shares this switch's outcome. Any other request stops waiting for the log, and is handled like one
+            // that arrives during the switch.
             request.awaits_log = request.order.refusal_during_switch(ledger).is_none();
         }
         true

@@ -135,8 +135,9 @@ impl Queue {
         Some(batch)
     }
 
-    /// Removes and returns the overflow of batch `number`, if it has any. If that batch fails, the caller refuses or
-    /// redirects these requests too, so that they do not overtake it.
+    /// Removes and returns the overflow of batch `number`, if it has any. If that batch has failed but may still take
+    /// effect, here or at another voter, the caller refuses or redirects these requests, so that they do not overtake
+    /// it.
     pub(super) fn take_overflow(&mut self, number: u64) -> RequestList {
         let overflowed_batch =
             self.overflowed_batch.take_if(|overflowed_batch| *overflowed_batch == number);

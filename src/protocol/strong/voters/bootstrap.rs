@@ -13,7 +13,8 @@
 //! so it sends it to A again, as a reminder. A then resumes its proposal, or repeats its cancellation, or sends a
 //! handshake if its log has begun.
 //!
-//! The messages keep their released names: `Found` proposes a group, `Founded` consents and `Unfound` cancels.
+//! The messages keep their released names: `Found` proposes a group, `Founded` consents and `Unfound` cancels. The
+//! field `charter` is the group's `InitialConfig`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -281,7 +282,7 @@ fn initiator_tag(node: NodeId) -> [u8; 16] {
     if low == 0 { node.0 >> 64 } else { low }.to_be_bytes()
 }
 
-/// Returns the voter whose tag is in the group's id.
+/// Returns the voting node whose tag is in the group's id.
 fn initiator_of(initial_config: &InitialConfig) -> Option<NodeId> {
     initial_config.voters.values().copied().find(|node| is_initiator(&initial_config.id, *node))
 }

@@ -1,9 +1,9 @@
 //! The bookkeeping of convergence sampling: a replica's samples in progress, and the results of all replicas of a node.
 //!
-//! A sampled write is *pending* until it has an outcome. The node then sends each member an *arrival request*, which
-//! asks that member to respond as soon as it has the write. The sample is *open* until every member has responded. Its
-//! *result* is the time from the write's issue to its last arrival, or `NOT_ARRIVED` if the write was refused or timed
-//! out.
+//! A sampled write is *pending* until it has an outcome, the reply for its client. The node then sends each member an
+//! *arrival request*, which asks that member to respond as soon as it has the write. The sample is *open* until every
+//! member has responded. Its *result* is the time from the write's issue to its last arrival, or `NOT_ARRIVED` if the
+//! write was refused or timed out.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -41,10 +41,12 @@ pub(crate) struct ConvergenceMetrics {
     /// The convergence times of all samples.
     pub(crate) all: Histogram,
     /// The times until a write reached all peers that were linked when its sample opened. If one of those peers does
-    /// not confirm the write, the sample counts in `peer_lost` or `timed_out` instead. A refused write, or a sample
-    /// that opened without any linked peer, counts only in `all`.
+    /// not confirm the write, the sample counts in `peer_lost` or `timed_out` instead, with the exception given at
+    /// `peer_lost`. A refused write, or a sample that opened without any linked peer, counts only in `all`.
     pub(crate) linked: Histogram,
     /// The samples during which one of those peers lost its link or stopped being a member, before it had confirmed.
+    /// A removal counts only if it ends the sample. If A is removed but keeps its link, and B confirms afterwards, the
+    /// sample counts only in `all`.
     pub(crate) peer_lost: u64,
     /// The samples that one of those peers did not confirm within [`TIMEOUT`], and the sampled writes that had no
     /// outcome by then.

@@ -6,8 +6,8 @@ use super::*;
 const MS: Duration = Duration::from_millis(1);
 
 /// The preferred primary loses its role while its links have 2 or 3 ms of extra delay, and must regain it afterwards.
-/// That is hard to notice: on a quiet link every acknowledgement is 5 ms late, which hides all or part of such a drop
-/// in the round-trip time.
+/// That is hard to notice: on a quiet link QUIC delays every acknowledgement by 5 ms, which hides all or part of such a
+/// drop in the round-trip time.
 #[test]
 fn the_preferred_primary_returns_after_a_small_delay_has_ended() {
     for delay in [2 * MS, 3 * MS] {
