@@ -31,8 +31,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// Lists the writes that lost to a concurrent write, with their values.
 ///
 /// In eventual mode, two nodes can write one key without having seen each other's write. The higher stamp wins, and the
-/// other value is discarded. Each node records what it sees lose: the latest 8 conflicts of about 1,000 keys, in 16 MiB.
-/// This command asks all members, and exits with 5 if one does not answer.
+/// other value is discarded. Each node records what it sees lose: the latest 8 conflicts of about 1,000 keys, in 16
+/// MiB. This command asks all members, and exits with 5 if one does not answer.
 #[derive(Debug, Args)]
 pub(super) struct ConflictsArgs {
     /// Only the conflicts of this key.

@@ -49,8 +49,8 @@ use crate::system::Signals;
 
 /// Runs one node until Ctrl-C or SIGTERM.
 ///
-/// Without a secret it serves only this machine; --instance starts more nodes there. It stores data in its data directory and catches
-/// up from its peers after a restart. SIGHUP reloads the TLS files.
+/// Without a secret it serves only this machine; --instance starts more nodes there. It stores data in its data
+/// directory and catches up from its peers after a restart. SIGHUP reloads the TLS files.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     #[command(flatten)]

@@ -43,7 +43,8 @@ pub enum Event {
     Deleted(Vec<u8>),
     /// All present keys have been reported, and changes follow. In eventual mode a replica can be behind its peers.
     Current,
-    /// The data may be out of date, for this reason, such as a lost quorum. [`Event::Reset`] follows when it has passed.
+    /// The data may be out of date, for this reason, such as a lost quorum. [`Event::Reset`] follows when it has
+    /// passed.
     Stale(String),
 }
 

@@ -196,7 +196,8 @@ impl SharedClusterIdCheck {
         self.state.lock().members().any(|member| member == peer)
     }
 
-    /// Checks `peer` and lets an empty node adopt its cluster ID, under one lock. Returns whether this node's ID changed.
+    /// Checks `peer` and lets an empty node adopt its cluster ID, under one lock. Returns whether this node's ID
+    /// changed.
     fn check_and_adopt(
         &self,
         own_name: &str,

@@ -366,8 +366,8 @@ impl Net {
         });
     }
 
-    /// Dials a node through its relay, after trying its direct address if it `is_new_member`. Returns the pause before the
-    /// next attempt.
+    /// Dials a node through its relay, after trying its direct address if it `is_new_member`. Returns the pause before
+    /// the next attempt.
     async fn dial_via_relay(&self, route: &RelayRoute, is_new_member: bool) -> Duration {
         let tunnel_address = self.open_tunnel(route);
         let direct = is_new_member.then_some(route.to.address);

@@ -1,4 +1,5 @@
-//! The replication protocol as a deterministic state machine: see [`shard::Shard`]. `docs/tour.md` follows a write through it.
+//! The replication protocol as a deterministic state machine: see [`shard::Shard`]. `docs/tour.md` follows a write
+//! through it.
 //!
 //! Its parts, lowest first, are `model`, `membership` and `profile`, `store`, `command`, `order`, `wire`, `transfer`,
 //! `state`, `gossip`, `lifecycle`, `write`, `strong`, `shard`, `cluster` and `diagnosis`. A part imports only parts

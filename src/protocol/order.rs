@@ -146,8 +146,8 @@ impl From<ServiceState> for ExecutionSite {
 }
 
 impl InFlightTasks {
-    /// Returns the new state if the task may start now, or `None` if it must wait for the other tasks' outcomes. `lock_id`
-    /// identifies the current acquisition of the replica's lock.
+    /// Returns the new state if the task may start now, or `None` if it must wait for the other tasks' outcomes.
+    /// `lock_id` identifies the current acquisition of the replica's lock.
     #[inline]
     pub(crate) fn admit(self, access: Access, path: Path, lock_id: u64) -> Option<Self> {
         let may_start = self.first.is_none_or(|(first, first_lock_id)| match path {

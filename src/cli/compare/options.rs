@@ -238,7 +238,8 @@ pub(super) struct ExtraCompareFlags {
     ])]
     pub(super) challenge: Option<Challenge>,
 
-    /// Who gossips with whom: mesh (or total), line, ring, star, grid, tree, tree3, tree4, or profile for the profile's edges.
+    /// Who gossips with whom: mesh (or total), line, ring, star, grid, tree, tree3, tree4, or profile for the profile's
+    /// edges.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub(super) topology: Vec<Topology>,
 

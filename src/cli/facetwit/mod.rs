@@ -70,7 +70,8 @@ pub(super) struct FaceTwitArgs {
     #[arg(long, value_name = "FILE", value_parser = parse::path(), help_heading = LAN)]
     secret_file: Option<PathBuf>,
 
-    /// Runs one peer that joins with a code from --create or `quorumor invite`. Later starts in this folder need no flag.
+    /// Runs one peer that joins with a code from --create or `quorumor invite`. Later starts in this folder need no
+    /// flag.
     #[arg(long, value_name = "CODE", help_heading = LAN)]
     join: Option<Code>,
 

@@ -54,7 +54,8 @@ pub(super) struct ImportArgs {
     )]
     source: String,
 
-    /// Any node's Redis address: HOST:PORT, HOST, PORT, or a redis:// or rediss:// URL. The default port is 7401, or that of --instance.
+    /// Any node's Redis address: HOST:PORT, HOST, PORT, or a redis:// or rediss:// URL. The default port is 7401, or
+    /// that of --instance.
     #[arg(value_name = "TARGET", default_value = "127.0.0.1")]
     target: String,
 

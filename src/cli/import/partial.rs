@@ -46,7 +46,8 @@ pub(super) fn discard_drafts(target: &mut dyn CommandExecutor) -> Result<(), Err
     Ok(())
 }
 
-/// Whether all `target_length` elements of the target's key are also in the source's key. Both keys must have the same type.
+/// Whether all `target_length` elements of the target's key are also in the source's key. Both keys must have the same
+/// type.
 pub(super) fn is_subset(
     key: &Key,
     target_length: usize,

@@ -293,7 +293,8 @@ impl<'a> MergedOrphans<'a> {
                 Role::Count if self.seen.is_some() && content.value().is_some() => {
                     Self::may_double_count(view, field, content).then_some(Conflict::Counter)
                 }
-                // Without a `History`, assume that a string which is newer than the count's start stamp includes the count.
+                // Without a `History`, assume that a string which is newer than the count's start stamp includes the
+                // count.
                 Role::Count
                     if conflicting_stamp_of(&Field::whole_key())
                         > Some(superseding_threshold(Role::Count, *stamp, content)) =>

@@ -13,8 +13,8 @@ use crate::text::{counted, printable, short_id, with_id};
 /// The most members that a sentence names.
 const LISTED_NAMES_MAX: usize = 5;
 
-/// A peer is not in sync if its last digest is younger than `DIGEST_AGE_MAX` and lacked at least this many writes. Under
-/// load, a few are always in flight.
+/// A peer is not in sync if its last digest is younger than `DIGEST_AGE_MAX` and lacked at least this many writes.
+/// Under load, a few are always in flight.
 const LAGGING_WRITES_MIN: u64 = 1_000;
 const DIGEST_AGE_MAX: Duration = Duration::from_secs(3);
 

@@ -232,8 +232,8 @@ impl Finding {
         Self { service: Service::Blocked, description: description.into(), action }
     }
 
-    /// Reports that `needed_count` of `total_count` nodes must be reachable, and that those in `absent` are not. `noun` names such a
-    /// node, as in "voter".
+    /// Reports that `needed_count` of `total_count` nodes must be reachable, and that those in `absent` are not. `noun`
+    /// names such a node, as in "voter".
     fn too_few_reachable(
         noun: &str,
         total_count: usize,
@@ -259,8 +259,8 @@ impl Finding {
         Self::blocked(description, Some(Action::Add(missing_count)))
     }
 
-    /// Reports that `restarted_count` members have restarted with `--consistency` changed to `to`, and that `missing_count` of the
-    /// `others` must do so too before the mode switches.
+    /// Reports that `restarted_count` members have restarted with `--consistency` changed to `to`, and that
+    /// `missing_count` of the `others` must do so too before the mode switches.
     fn too_few_restarts(
         to: Mode,
         restarted_count: usize,

@@ -83,8 +83,8 @@ fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
             .or_else(|| blocked_by_absent("strong mode", absent))
             .or_else(|| {
                 let missing_count = status.missing_to_start;
-                // `missing_count` also counts linked peers whose handshake is incomplete. Advise adding nodes only when no
-                // peer is in that state or otherwise out of sync.
+                // `missing_count` also counts linked peers whose handshake is incomplete. Advise adding nodes only when
+                // no peer is in that state or otherwise out of sync.
                 (missing_count > 0 && members.syncing.is_empty())
                     .then(|| Finding::too_few_nodes("strong mode", members.up.len(), missing_count))
             }),

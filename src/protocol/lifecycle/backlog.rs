@@ -144,7 +144,8 @@ impl Backlog {
         members
     }
 
-    /// Advances both scans by one step. `remaining_origin_count` is the number of origins that would remain after a fold.
+    /// Advances both scans by one step. `remaining_origin_count` is the number of origins that would remain after a
+    /// fold.
     fn measure(&mut self, state: &Replicated, remaining_origin_count: usize) {
         let (store, next_key_id) =
             (state.store(), |key_id: KeyId| KeyId(key_id.0.saturating_add(1)));

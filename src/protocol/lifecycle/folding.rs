@@ -243,8 +243,8 @@ impl Folding {
         }
     }
 
-    /// Records that the cell of [`LeaderAction::Write`] was written with `stamp`. The next step waits until all dots that this
-    /// node has now are stable, including that cell's.
+    /// Records that the cell of [`LeaderAction::Write`] was written with `stamp`. The next step waits until all dots
+    /// that this node has now are stable, including that cell's.
     pub(crate) fn record_written(&mut self, state: &Replicated, stamp: Stamp) {
         let Some(attempt) = &mut self.attempt else { return };
         attempt.awaited.clone_from(state.vector());

@@ -235,8 +235,8 @@ impl Resync {
         self.source_active_at = state.now();
         if self.copy.is_none() {
             // A copy is normally buffered until the join. A resyncing replica without data instead merges the cells as
-            // they arrive (`EarlyMerge`). Its store is then partial, so it reports that it is catching up until the copy
-            // is complete.
+            // they arrive (`EarlyMerge`). Its store is then partial, so it reports that it is catching up until the
+            // copy is complete.
             let early_merge = match self.running {
                 Some(_) if !state.store().has_data() => EarlyMerge::All,
                 Some(running) if running.is_partial => EarlyMerge::NewKeys,

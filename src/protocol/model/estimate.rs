@@ -10,8 +10,8 @@
 //!
 //! An *echo* is a ping that the peer answers at once, so it measures the round trip exactly. Echoes cost traffic, so
 //! the estimator asks for them mainly to confirm a change. A voter needs more of them: one that is far from the others
-//! should not be the primary, and a few milliseconds can decide that (see `schedule_voter_echoes`). A steady link needs no echoes,
-//! unless its round trip keeps a voter from being the primary (see `watch_for_fall`).
+//! should not be the primary, and a few milliseconds can decide that (see `schedule_voter_echoes`). A steady link needs
+//! no echoes, unless its round trip keeps a voter from being the primary (see `watch_for_fall`).
 //!
 //! A node is *loaded* while its own traffic may be filling a queue. Samples then include the wait in that queue, so the
 //! estimator ignores most of the long ones.
@@ -86,8 +86,8 @@ pub(crate) struct Reading {
     pub(crate) sample: Option<Duration>,
     pub(crate) sent_packets: u64,
     pub(crate) lost_packets: u64,
-    /// Packets that QUIC has declared lost, but that may only be reordered. A later `confirmed_lost_share` says how many were
-    /// lost.
+    /// Packets that QUIC has declared lost, but that may only be reordered. A later `confirmed_lost_share` says how
+    /// many were lost.
     pub(crate) suspect_packets: u64,
     /// The fraction of the suspect packets that the peer has confirmed as lost. It applies to all suspects since the
     /// last reading that had a `confirmed_lost_share`.
@@ -115,8 +115,8 @@ pub(crate) struct Estimate {
     round_trip: Option<Duration>,
     /// The lower and upper bound on the round trip from each of the last `SAMPLE_WINDOW` samples, oldest first.
     bounds: VecDeque<(Duration, Duration)>,
-    /// The round trip at the link's start, or after its last significant change. `schedule_echoes_on_change` compares each new
-    /// estimate with it, to decide whether a voter should measure the round trip again.
+    /// The round trip at the link's start, or after its last significant change. `schedule_echoes_on_change` compares
+    /// each new estimate with it, to decide whether a voter should measure the round trip again.
     baseline_round_trip: Duration,
     /// How long this link's samples usually get, jitter included: the highest recent upper bound at the time of the
     /// link's last clear change. A round trip far above it suggests a real rise, for which every node sends echoes.
@@ -129,7 +129,8 @@ pub(crate) struct Estimate {
 
     /// The number of echoes to send.
     echoes_due: u8,
-    /// Echoes that only a voter needs. They become due when a voter calls `schedule_voter_echoes`, and other nodes never send them.
+    /// Echoes that only a voter needs. They become due when a voter calls `schedule_voter_echoes`, and other nodes
+    /// never send them.
     voter_echoes: u8,
     /// Whether `schedule_voter_echoes` has already scheduled the echoes that check for too high an estimate. A fall
     /// resets it.
@@ -305,8 +306,8 @@ impl Estimate {
         self.reported_loss *= decay;
         self.peers_loss = self.peers_loss.map(|loss| loss * decay);
         self.has_new_loss = reading.lost_packets > 0 || confirmed_lost > 0.0;
-        // On a quiet link, the decay would leave fewer than the `LOSS_SAMPLE_PACKETS` that an estimate needs. So it pauses
-        // while the total is low.
+        // On a quiet link, the decay would leave fewer than the `LOSS_SAMPLE_PACKETS` that an estimate needs. So it
+        // pauses while the total is low.
         let packet_decay = if self.sent_weight > 2.0 * LOSS_SAMPLE_PACKETS { decay } else { 1.0 };
         self.sent_weight = self.sent_weight * packet_decay + sent * weight;
         self.lost_weight = self.lost_weight * packet_decay + lost * weight + confirmed_lost;
@@ -395,8 +396,9 @@ impl Estimate {
         // bounds therefore take the minimum.
         let lower = self.bounds.iter().map(|(low, _)| *low).fold(sample_lower, Duration::min);
         let upper = self.bounds.iter().map(|(_, high)| *high).fold(sample_upper, Duration::min);
-        // Only an echo has two equal bounds. Once `ECHOES_TO_CONFIRM` of the recent samples are echoes, `upper` is taken as the
-        // exact round trip. Until then, the estimate moves only as far as it must to lie between the bounds.
+        // Only an echo has two equal bounds. Once `ECHOES_TO_CONFIRM` of the recent samples are echoes, `upper` is
+        // taken as the exact round trip. Until then, the estimate moves only as far as it must to lie between the
+        // bounds.
         let is_echo = sample_lower == sample_upper;
         let is_confirmed = is_echo
             && self.bounds.iter().filter(|(low, high)| low == high).count()
@@ -423,8 +425,8 @@ impl Estimate {
             if round_trip > self.baseline_round_trip {
                 self.voter_echoes = ECHOES_TO_CONFIRM;
             } else {
-                // After a fall, the estimate is only an upper bound. Let `schedule_voter_echoes` check it again if its caller asks for
-                // that.
+                // After a fall, the estimate is only an upper bound. Let `schedule_voter_echoes` check it again if its
+                // caller asks for that.
                 self.has_checked_too_high = false;
             }
             self.baseline_round_trip = round_trip;

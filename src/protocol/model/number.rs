@@ -1,7 +1,7 @@
 //! Parses, adds and formats numbers, and resolves index ranges, as Redis does.
 //!
-//! Users expect `INCRBYFLOAT` to add 0.1 and 0.2 to 0.3. So `add_floats` uses a decimal *fixed-point* format where it can: an
-//! `i128` that counts units of 10⁻¹⁷.
+//! Users expect `INCRBYFLOAT` to add 0.1 and 0.2 to 0.3. So `add_floats` uses a decimal *fixed-point* format where it
+//! can: an `i128` that counts units of 10⁻¹⁷.
 
 use std::ops::Range;
 

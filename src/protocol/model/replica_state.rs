@@ -1,7 +1,7 @@
 //! A replica's published state, which decides whether it serves, forwards, holds or refuses a request.
 //!
-//! `strong::service` derives the [`ServiceState`], and the shard publishes it after every input. The listener, `Db`, the
-//! router and `/ready` read it without the shard's lock. ARCHITECTURE.md has the diagram.
+//! `strong::service` derives the [`ServiceState`], and the shard publishes it after every input. The listener, `Db`,
+//! the router and `/ready` read it without the shard's lock. ARCHITECTURE.md has the diagram.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

@@ -180,8 +180,8 @@ impl Shard {
         self.waiters.poll(self.state.store(), now, self.state.wall(), outcomes);
     }
 
-    /// Updates this replica with the node's memory limit, eviction policy and usage. `own_usage` is this replica's part of
-    /// the usage, so the node's other replicas use `budget.usage` minus `own_usage`.
+    /// Updates this replica with the node's memory limit, eviction policy and usage. `own_usage` is this replica's part
+    /// of the usage, so the node's other replicas use `budget.usage` minus `own_usage`.
     pub(crate) fn apply_memory_budget(&mut self, budget: &Budget, own_usage: Usage) {
         self.state.apply_budget(
             budget.limit,

@@ -140,9 +140,9 @@ impl Shard {
 
     /// Reacts to roster entries that have changed.
     pub(crate) fn handle_roster_changes(&mut self, now: Time, output: &mut Output) {
-        // `RenewIncarnation` means that this node's own entry has changed so that the node must take a new origin. That fails if
-        // it has taken one too recently. No other node can do it instead, so the entry is then marked as changed again,
-        // and a later call retries. It is marked after the loop, which would otherwise not end.
+        // `RenewIncarnation` means that this node's own entry has changed so that the node must take a new origin. That
+        // fails if it has taken one too recently. No other node can do it instead, so the entry is then marked as
+        // changed again, and a later call retries. It is marked after the loop, which would otherwise not end.
         let mut is_renewal_refused = false;
         while let Some(action) = self.roster.next_action(&self.state, &self.gossip, now) {
             match action {

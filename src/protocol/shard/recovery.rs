@@ -12,9 +12,9 @@
 //!   peers like any others. Keeping the origin after a clean shutdown would save a vector entry of about 12 bytes per
 //!   start, but a copied directory looks just the same, and would lose writes.
 //! - No stamp is used twice, and a new incarnation's stamps are above all of the previous one's, even those lost in a
-//!   crash. A node journals an upper bound on its Lamport counter (`Record::LamportCeiling`) before it uses the values up to
-//!   it, and continues from that bound after a crash. So a client's write after a crash wins over its write before the
-//!   crash.
+//!   crash. A node journals an upper bound on its Lamport counter (`Record::LamportCeiling`) before it uses the values
+//!   up to it, and continues from that bound after a crash. So a client's write after a crash wins over its write
+//!   before the crash.
 //!
 //! The upper half of an incarnation number is a counter, and the lower half is random, also for an incarnation that
 //! begins at run time. A counter alone would not do. Suppose that a directory is copied, and both copies add one to the
@@ -55,8 +55,8 @@ pub struct Recovery {
     lamport: Lamport,
     /// The latest epoch of a cell.
     epoch: Epoch,
-    /// The highest Lamport counter that was reserved by a `LamportCeiling` record. No stamp of the last incarnation exceeds
-    /// it.
+    /// The highest Lamport counter that was reserved by a `LamportCeiling` record. No stamp of the last incarnation
+    /// exceeds it.
     lamport_ceiling: Lamport,
     /// The `Begin` record with the highest incarnation number.
     begin_record: Option<Begin>,

@@ -246,8 +246,8 @@ impl Shard {
     /// Handles a fingerprint mismatch in strong mode: resyncs if enough voters differ from this node to show that it is
     /// the damaged one.
     pub(crate) fn on_mismatch_with_voter(&mut self, now: Time, peer: NodeId, output: &mut Output) {
-        // Only a voter's data counts as evidence. `record_and_confirm_difference` first rules out that this node's cached fingerprint
-        // was merely wrong.
+        // Only a voter's data counts as evidence. `record_and_confirm_difference` first rules out that this node's
+        // cached fingerprint was merely wrong.
         if !self.is_voter(peer) || !self.gossip.record_and_confirm_difference(&mut self.state, peer)
         {
             return;

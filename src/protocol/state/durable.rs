@@ -21,8 +21,8 @@ impl Replicated {
         if self.has_journal() { &self.durable.vector } else { &self.vector }
     }
 
-    /// Requests a sync token, so that `durable_vector` returns the current vector once the token comes back. Does nothing
-    /// if that vector is already durable, or if an earlier request is pending.
+    /// Requests a sync token, so that `durable_vector` returns the current vector once the token comes back. Does
+    /// nothing if that vector is already durable, or if an earlier request is pending.
     pub(crate) fn request_durability(&mut self, output: &mut Output) {
         let needs_no_request = self.durable.vector == self.vector || self.durable.pending.is_some();
         if self.has_journal() && !needs_no_request {

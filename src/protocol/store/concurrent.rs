@@ -56,7 +56,8 @@ pub(super) enum ConflictSearch {
     /// The search is complete, and has found this conflicting cell, if any.
     Done(Option<Loser>),
     /// The key is too large to search cell by cell. No late writes are involved, so the search can be limited to the
-    /// cells that this replica wrote (rule 1). The caller must unlock the key and then call `Store::find_conflict_with_local_writes`.
+    /// cells that this replica wrote (rule 1). The caller must unlock the key and then call
+    /// `Store::find_conflict_with_local_writes`.
     SearchLocalWrites,
 }
 
@@ -253,9 +254,9 @@ impl Store {
         (local_stamp > stamp && local_stamp.origin != stamp.origin).then_some(local_stamp)
     }
 
-    /// Finishes a search that returned `ConflictSearch::SearchLocalWrites`, for the new cell at `field` with `stamp`. By rule 1,
-    /// only the cells that this replica wrote with greater stamps matter. This reads either those cells, in all keys,
-    /// or all cells of this key, whichever are fewer. An `EXPIRE` of a large key therefore stays cheap.
+    /// Finishes a search that returned `ConflictSearch::SearchLocalWrites`, for the new cell at `field` with `stamp`.
+    /// By rule 1, only the cells that this replica wrote with greater stamps matter. This reads either those cells, in
+    /// all keys, or all cells of this key, whichever are fewer. An `EXPIRE` of a large key therefore stays cheap.
     pub(super) fn find_conflict_with_local_writes(
         &self,
         key: &Key,

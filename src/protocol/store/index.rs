@@ -3,10 +3,10 @@
 //! key). In a small key the cell index is ignored, and is usually 0.
 //!
 //! A merge removes one dot and inserts another, usually at the end, and a delta iterates over a range of dots. To make
-//! both cheap, each origin's sequence numbers are divided into blocks of [`BLOCK_LEN`]. A block has two bits per number,
-//! plus 4 or 8 bytes for the location of each stored cell. Empty blocks are dropped, so the index's size depends on the
-//! stored cells and not on how often they were overwritten. A tree of single dots takes five times the memory and twice
-//! the time.
+//! both cheap, each origin's sequence numbers are divided into blocks of [`BLOCK_LEN`]. A block has two bits per
+//! number, plus 4 or 8 bytes for the location of each stored cell. Empty blocks are dropped, so the index's size
+//! depends on the stored cells and not on how often they were overwritten. A tree of single dots takes five times the
+//! memory and twice the time.
 //!
 //! A block has its locations in one of two forms:
 //! - As a formula, a `Progression`. New keys get consecutive IDs, and new cells of a large key get consecutive cell

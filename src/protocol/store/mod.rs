@@ -399,8 +399,8 @@ impl Store {
         self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last_of_key)
     }
 
-    /// Merges one cell. `is_last_of_key` is false if another cell of the same key follows at once. The key then need not be
-    /// packed again in between.
+    /// Merges one cell. `is_last_of_key` is false if another cell of the same key follows at once. The key then need
+    /// not be packed again in between.
     pub(super) fn merge_cell(
         &mut self,
         key: &Key,
@@ -693,8 +693,8 @@ impl Store {
         view.find_by_dot(dot, cell_index).map(|cell| read(&view, cell))
     }
 
-    /// Finds the cell of `key` with the greatest stamp among the fields that `is_wanted` accepts. Returns its stamp, its
-    /// dot and the size of its value, which is `None` for a tombstone.
+    /// Finds the cell of `key` with the greatest stamp among the fields that `is_wanted` accepts. Returns its stamp,
+    /// its dot and the size of its value, which is `None` for a tombstone.
     pub(super) fn newest_cell(
         &self,
         key: &[u8],

@@ -146,7 +146,8 @@ impl Orders {
             |(by, order)| {
                 let cached = order.get_mut()?;
                 let changes_since_read = cached.changes_since_read.get_mut();
-                // A slice is updated for only one in `SLICES` changes of the key, so count each of those that many times.
+                // A slice is updated for only one in `SLICES` changes of the key, so count each of those that many
+                // times.
                 *changes_since_read +=
                     if matches!(by, Order::Slice(_)) { SLICES.into() } else { 1 };
                 if *changes_since_read

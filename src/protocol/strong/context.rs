@@ -123,8 +123,8 @@ impl<'a> View<'a> {
         members.into_iter().collect()
     }
 
-    /// Counts the active members, this one included, for which `is_counted` returns true. The tally also notes which members
-    /// are resting, that is, have announced a clean stop.
+    /// Counts the active members, this one included, for which `is_counted` returns true. The tally also notes which
+    /// members are resting, that is, have announced a clean stop.
     pub(crate) fn tally(self, is_counted: impl Fn(NodeId) -> bool) -> Tally {
         Tally::of(self.members_without(&[]), |node| self.roster.rests(node), is_counted)
     }

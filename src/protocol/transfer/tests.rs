@@ -73,8 +73,8 @@ impl Mesh {
         }
     }
 
-    /// Runs until all nodes have freed their transfer state. `intercept` maps a sender and its frame to the frames that are
-    /// delivered instead.
+    /// Runs until all nodes have freed their transfer state. `intercept` maps a sender and its frame to the frames that
+    /// are delivered instead.
     fn run(&mut self, mut intercept: impl FnMut(usize, Bytes) -> Vec<Bytes>) {
         let deadline = self.now + 2 * WAIT_MAX;
         while !self.nodes.iter().all(Transfers::is_idle) {

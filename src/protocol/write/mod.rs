@@ -110,8 +110,8 @@ impl WritePath<'_> {
         Ok(Some(self.state.write_id(stamp, dot)))
     }
 
-    /// Stamps and commits an internal write, such as a roster entry. Clients' limits do not apply. Returns `None` if the
-    /// counters are exhausted.
+    /// Stamps and commits an internal write, such as a roster entry. Clients' limits do not apply. Returns `None` if
+    /// the counters are exhausted.
     ///
     /// # Panics
     /// If the write is malformed, so that peers would refuse it.

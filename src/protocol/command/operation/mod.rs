@@ -368,7 +368,8 @@ impl<'a> Operation<'a> {
         bytes
     }
 
-    /// Returns the key and value of a `SET` in its short encoding (`PLAIN_SET_TAG`), the only one that is not MessagePack.
+    /// Returns the key and value of a `SET` in its short encoding (`PLAIN_SET_TAG`), the only one that is not
+    /// MessagePack.
     #[inline]
     pub(crate) fn decode_plain_set(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
         let [PLAIN_SET_TAG, length, rest @ ..] = bytes else { return None };

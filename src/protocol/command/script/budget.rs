@@ -157,7 +157,8 @@ pub(super) fn build_within_limit<T>(
 #[derive(Default)]
 pub(super) struct Budget {
     pass: Pass,
-    /// Whether the sandbox samples tables for rehashes (see `SAMPLING_INSTRUCTIONS_MAX`), as it does from wire level 23.
+    /// Whether the sandbox samples tables for rehashes (see `SAMPLING_INSTRUCTIONS_MAX`), as it does from wire level
+    /// 23.
     pub(super) samples_tables: bool,
     /// Whether the sandbox's sampling code is running, rather than the script.
     pub(super) is_sampling: Cell<bool>,

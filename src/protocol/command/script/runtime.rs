@@ -484,8 +484,8 @@ impl Runtime {
         is_trial: bool,
         longest_argument: usize,
     ) -> mlua::Result<Result<Answer, Value>> {
-        // A trial may allocate `TRIAL_BYTES_MAX` while it runs, and the heap must stay within `REUSED_HEAP_BYTES_MAX`. So
-        // compiling may use only the difference.
+        // A trial may allocate `TRIAL_BYTES_MAX` while it runs, and the heap must stay within `REUSED_HEAP_BYTES_MAX`.
+        // So compiling may use only the difference.
         self.lua.set_memory_limit(if is_trial {
             REUSED_HEAP_BYTES_MAX - TRIAL_BYTES_MAX
         } else {

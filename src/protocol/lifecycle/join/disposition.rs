@@ -4,8 +4,8 @@
 //! Terms:
 //! - A *count* is the cell with the total of one origin's increments to a counter. Each increment replaces it by a new
 //!   version.
-//! - A fold drops finished origins, and merges their counts into one cell, the *sum* (`role::is_merged_count_cell`). A sum does
-//!   not record which counts went into it.
+//! - A fold drops finished origins, and merges their counts into one cell, the *sum* (`role::is_merged_count_cell`). A
+//!   sum does not record which counts went into it.
 //! - A *write to the whole key* is a `SET`, a delete or an *end marker*, which records that the key has expired. It
 //!   supersedes the key's older cells (`role::supersedes_older_cells`).
 //! - A *collected delete* is a delete whose tombstone this replica has collected.

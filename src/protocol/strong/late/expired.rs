@@ -52,8 +52,8 @@ pub(crate) fn delete_expired(
 
 /// Returns the stamp of an expired key's last write, and an end marker for the key. Returns `None` if a live cell of
 /// the key is not late or is known to the peer. Also returns `None` if the marker could not be merged as a late write
-/// (`is_late`, `Ledger::can_merge_late_cell`), for example because it is too large, or the key's last write is from a strong
-/// epoch.
+/// (`is_late`, `Ledger::can_merge_late_cell`), for example because it is too large, or the key's last write is from a
+/// strong epoch.
 fn end_marker_for(
     state: &Replicated,
     ledger: &Ledger,

@@ -5,8 +5,8 @@
 //! marker become durable atomically, or a restart would apply an operation twice.
 //!
 //! **The consensus records**, in which the consensus library keeps its own durable state. They are journalled in
-//! consecutively numbered *parts* of about `PART_BYTES`, each written by `Append::consensus_records`. A part either adds to the
-//! earlier records, or replaces all of them.
+//! consecutively numbered *parts* of about `PART_BYTES`, each written by `Append::consensus_records`. A part either
+//! adds to the earlier records, or replaces all of them.
 
 use bytes::Bytes;
 

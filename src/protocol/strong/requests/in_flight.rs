@@ -8,8 +8,8 @@
 //! The reads of a run (the requests that one client has submitted together) must not see the data go back in time. A
 //! voter answers a run from one state, but long replies travel in several messages. Suppose that reads 1 and 2 went to
 //! voters A and B. If the member took read 1 from A and read 2 from B, read 2 could show an older state. So once A has
-//! answered one read of the run, the member ignores B's replies to the others (`pin_run_to_voter`). It may still send the later
-//! reads to a third voter, because that voter is asked after A's reply and has a state at least as new.
+//! answered one read of the run, the member ignores B's replies to the others (`pin_run_to_voter`). It may still send
+//! the later reads to a third voter, because that voter is asked after A's reply and has a state at least as new.
 //!
 //! A *term* here is not Raft's. It is a number that each request gets from its client's node. When that node gives up a
 //! write, its term ends and a higher one begins, so that the log can ignore the writes of the old term (`terms`).
@@ -419,8 +419,8 @@ impl InFlight {
     }
 
     /// Whether the oldest request has waited at least [`HEDGE_DELAY_MIN`] at another voter than the target, and could
-    /// be repeated at the target. `silence_deadline` would miss that, because the target's replies to newer requests keep
-    /// restarting its timer.
+    /// be repeated at the target. `silence_deadline` would miss that, because the target's replies to newer requests
+    /// keep restarting its timer.
     pub(super) fn is_oldest_stalled_elsewhere(&self, cx: &RequestContext<'_>) -> bool {
         let oldest = self
             .requests

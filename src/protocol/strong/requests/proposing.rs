@@ -416,8 +416,8 @@ impl Requests {
 
 impl ProposedEntry {
     /// Takes the clients that must now be told `UNKNOWN`, before they time out by themselves
-    /// (`Requester::unknown_outcome_deadline`), and leaves `Requester::GivenUp` in their places. That deadline does not apply to
-    /// a staged entry, which cannot have had an effect.
+    /// (`Requester::unknown_outcome_deadline`), and leaves `Requester::GivenUp` in their places. That deadline does not
+    /// apply to a staged entry, which cannot have had an effect.
     fn take_overdue(
         &mut self,
         cx: &RequestContext<'_>,

@@ -89,8 +89,8 @@ impl BusyCluster {
     }
 }
 
-/// The primary asks a majority, and once per `ASK_ALL_INTERVAL_SLOTS` all backups. All voters apply the last write within
-/// `DELAY_MAX`. After that pause the primary is no longer busy, and delays no message.
+/// The primary asks a majority, and once per `ASK_ALL_INTERVAL_SLOTS` all backups. All voters apply the last write
+/// within `DELAY_MAX`. After that pause the primary is no longer busy, and delays no message.
 #[test]
 fn a_busy_primary_contacts_a_majority_and_all_voters_apply() {
     for voters in [3, 5] {

@@ -190,7 +190,8 @@ fn warn_if_left(home: &Shard, this_node: NodeId, storage: &StorageConfig) {
     }
 }
 
-/// Appends the records with which the recovered shards start. Blocks until they are durable, if the journal is writable.
+/// Appends the records with which the recovered shards start. Blocks until they are durable, if the journal is
+/// writable.
 fn persist_start(
     journal: &Journal,
     home_records: &Append,

@@ -127,8 +127,9 @@ impl Log {
         self.time.clocks.estimate(now, node)
     }
 
-    /// Checks whether this node's clock and those of a majority of the voters are more than `CLOCK_JUMP_MILLISECONDS_MIN`
-    /// behind the log's time. If so, returns the latest time among this node's clock and the slowest majority's.
+    /// Checks whether this node's clock and those of a majority of the voters are more than
+    /// `CLOCK_JUMP_MILLISECONDS_MIN` behind the log's time. If so, returns the latest time among this node's clock and
+    /// the slowest majority's.
     pub(crate) fn clocks_behind_log(
         &self,
         state: &Replicated,
