@@ -155,7 +155,12 @@ impl Indexes {
 
     /// Updates the number of live keys, the TTL index and the key counts of a flush in progress.
     #[inline]
-    fn update_key_counts(&mut self, view: &View<'_>, key_id: KeyId, before: KeyStateBefore) {
+    pub(super) fn update_key_counts(
+        &mut self,
+        view: &View<'_>,
+        key_id: KeyId,
+        before: KeyStateBefore,
+    ) {
         if view.is_live() != before.is_live {
             let keys_live = &mut self.live_key_counts[Database::of(view.key()).index()];
             *keys_live = if before.is_live { *keys_live - 1 } else { *keys_live + 1 };

@@ -4,11 +4,12 @@
 //! Nearly all merges are of this kind. The result equals that of the general merge in `entry`, which has to unpack the
 //! key. Each merge function here returns false, and changes nothing, if the general merge is needed.
 //!
-//! A small key is packed into one byte string, its `Record`. A large key is an unpacked `Entry`. There are three cases:
+//! A small key is packed into one byte string, its `Record`. A large key is an unpacked `Entry`. There are four cases:
 //!
 //! - A plain value for a small string. A value is *plain* if its causal context is empty, as it is when only one origin
 //!   writes the cell.
-//! - A cell of a packed key with fields, such as a small hash. An `Editor` changes the record in place.
+//! - Any other small string, over a string that may have a TTL.
+//! - A field of a packed key, such as a small hash. An `Editor` changes the record in place.
 //! - A plain value for an existing field of a large key.
 //!
 //! Each case also updates the store's indexes and totals. In the dot index, a cell of a packed key has the `cell_index`
@@ -18,6 +19,7 @@ use super::entry::Entry;
 use super::expiring::KeyStateBefore;
 use super::index::{CellLocation, KeyId};
 use super::locked::LockedKey;
+use super::partition::Stored;
 use super::record::{Editor, PackedCell, Record, SplitField};
 use super::version::{Cell, CellRef};
 use super::view::View;
@@ -51,6 +53,8 @@ impl Indexes {
                 && locked.put_plain_string(new.as_cell_ref(), |old| {
                     self.index_plain_string(key, key_id, old, new.as_cell_ref())
                 })
+                || beaten_dots.entries().is_empty()
+                    && self.replace_string(locked, key, new, is_last_of_key)
         } else if let Some(entry) = locked.unpacked_mut() {
             is_plain && self.overwrite_in_large_key(entry, field, new)
         } else {
@@ -81,6 +85,46 @@ impl Indexes {
             Some(_) => return false,
         }
         true
+    }
+
+    /// Merges a string over a packed key that has at most a string and a deadline, if its writer had seen them both.
+    fn replace_string(
+        &mut self,
+        locked: &mut LockedKey<'_>,
+        key: &Key,
+        new: &NewCell,
+        is_last_of_key: bool,
+    ) -> bool {
+        let (key_id, new_ref) = (locked.key_id(), new.as_cell_ref());
+        let Some(Stored::Packed(record, _)) = locked.stored() else { return false };
+        let (record, mut beaten_dots) = (record.open(), Seen::default());
+        if new_ref.value.is_none() || record.controls().count() < record.len() {
+            return false;
+        }
+        for old in record.controls() {
+            let old_ref = old.as_cell_ref();
+            let is_late = || self.late_dots().is_some_and(|late| late.contains(old_ref.dot()));
+            if Role::of(old.stem) == Role::EndMarker
+                || old_ref.stamp >= new.stamp
+                || !new_ref.has_seen(&new.seen, old_ref, is_late)
+            {
+                return false;
+            }
+            let (seen, beaten) = old.causal_context();
+            new_ref.absorb(&new.seen, &mut beaten_dots, old_ref.dot(), [&seen, &beaten]);
+        }
+        let state_before = KeyStateBefore::capture(&View::Packed(record), key_id, self);
+        let context = [&new.seen, &beaten_dots];
+        let is_stored = locked.replace_record(new_ref, context, is_last_of_key, |record| {
+            for old in record.controls() {
+                self.displace(key, old.stem, old.as_cell_ref());
+            }
+            self.add_cell(key, &[], new_ref, key_id.location(0));
+        });
+        if let Some(stored) = locked.stored().filter(|_| is_stored) {
+            self.update_key_counts(&stored.view(), key_id, state_before);
+        }
+        is_stored
     }
 
     /// Updates the indexes for a live value that replaces another. Returns the change of the fingerprint. The caller

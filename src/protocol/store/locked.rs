@@ -25,7 +25,7 @@ use super::index::KeyId;
 use super::last_use::LastUse;
 use super::partition::{Form, Handle, Partition, Stored};
 use super::places::Arena;
-use super::record::{self, Editor, RawRecord, SHORT_BYTES_MAX};
+use super::record::{self, Editor, RawRecord, Record, SHORT_BYTES_MAX};
 use super::slab::RecordMeta;
 use super::version::CellRef;
 
@@ -59,8 +59,8 @@ pub(super) struct LockedKey<'a> {
     key: &'a [u8],
 }
 
-/// The locked partition, and what is needed to find or store the key in it. It is a separate part of `LockedKey`, so that
-/// it can be borrowed at the same time as `KeyIds`.
+/// The locked partition, and what is needed to find or store the key in it. It is a separate part of `LockedKey`, so
+/// that it can be borrowed at the same time as `KeyIds`.
 struct KeyStorage<'a> {
     partition: RefMut<'a, u8, Partition>,
     /// The key's hash, and the hasher, with which the partition rehashes other keys.
@@ -175,7 +175,39 @@ impl<'a> LockedKey<'a> {
         is_admitted
     }
 
-    /// Calls `change` to edit the key in place, if the key is new or is a packed key with fields, such as a small hash.
+    /// Replaces all cells of a packed key by one string, after passing its old record to `on_replaced`. Returns false,
+    /// and does neither, if the string is too long to pack. `is_last_edit` is as for `edit`.
+    pub(super) fn replace_record(
+        &mut self,
+        new: CellRef<'_>,
+        causal_context: [&Seen; 2],
+        is_last_edit: bool,
+        on_replaced: impl FnOnce(&Record<'_>),
+    ) -> bool {
+        let Self { storage, key_ids: KeyIds { locations, record, structure_bytes, .. }, key } =
+            self;
+        let Some((Stored::Packed(old, _), handle)) = storage.stored().zip(storage.handle) else {
+            return false;
+        };
+        if !record::pack_single(key, new, causal_context, record) {
+            return false;
+        }
+        // The next edit is probably the new TTL, after which the record is as long as before. So leave it in its slab.
+        let stays = !is_last_edit && handle.is_in_slab() && record.0.len() <= old.0.len();
+        let old = old.open();
+        on_replaced(&old);
+        *structure_bytes += footprint::string_structure_bytes(key);
+        *structure_bytes -= footprint::packed_structure_bytes(&old);
+        if stays {
+            storage.partition.overwrite(handle, &record.0);
+        } else {
+            let is_last_edit = true;
+            storage.store_record(locations, &record.0, is_last_edit);
+        }
+        true
+    }
+
+    /// Calls `change` to edit the key in place, if the key is new or packed.
     /// Returns false if it is neither, or if `change` returns false. `is_last_edit` is false if another edit of the key
     /// follows at once. The record then gets spare capacity for it.
     #[inline]
@@ -192,12 +224,8 @@ impl<'a> LockedKey<'a> {
             Some(bytes) => Editor::open(bytes, scratch),
             None => match storage.stored() {
                 None => Editor::create(key, record, scratch),
-                // `single_cell` returns the only cell of a record that has no fields.
-                Some(Stored::Packed(raw, _)) if raw.single_cell().is_none() => {
-                    raw.0.clone_into(&mut record.0);
-                    Editor::open(&mut record.0, scratch)
-                }
-                Some(_) => return false,
+                Some(Stored::Packed(raw, _)) => Editor::copy(raw, record, scratch),
+                Some(Stored::Unpacked(..)) => return false,
             },
         };
         let before = footprint::packed_structure_bytes(&editor.record());

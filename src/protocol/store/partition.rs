@@ -79,6 +79,11 @@ impl Handle {
         Some(self.0.get() & UNPACKED_TAG).filter(|slab| *slab < LONG_TAG).map(|slab| slab as usize)
     }
 
+    #[inline]
+    pub(super) fn is_in_slab(self) -> bool {
+        self.slab().is_some()
+    }
+
     /// Returns the entry's index if the handle's slab number is `tag`, which is `LONG_TAG` or `UNPACKED_TAG`.
     #[inline]
     fn index_if(self, tag: u32) -> Option<u32> {

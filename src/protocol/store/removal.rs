@@ -8,6 +8,7 @@ use twox_hash::XxHash3_64;
 
 use super::expiring::KeyStateBefore;
 use super::index::KeyId;
+use super::partition::Stored;
 use super::version::Cell;
 use super::{Fingerprint, Merged, Store};
 #[cfg(test)]
@@ -40,7 +41,9 @@ impl Store {
         let may_edit_packed = !self.is_flushing();
         let mut locked = self.map.lock(&mut self.key_ids, &key);
         let is_last_edit = true;
+        let has_fields = matches!(locked.stored(), Some(Stored::Packed(record, _)) if record.single_cell().is_none());
         if may_edit_packed
+            && has_fields
             && locked.edit(is_last_edit, |table| self.indexes.collect_packed(table, &key, dot))
         {
             return Some(superseded);

@@ -72,6 +72,38 @@ impl<'a> CellRef<'a> {
         self.stamp.origin == new.stamp.origin && self.stamp < new.stamp && self.seq < new.seq
     }
 
+    /// Whether the writer of this version, which lists `seen`, had seen `other`. A writer has seen its own writes, and
+    /// all writes of earlier epochs except late ones. `is_late` says whether `other` is a late write.
+    #[inline]
+    pub(super) fn has_seen(
+        self,
+        seen: &Seen,
+        other: CellRef<'_>,
+        is_late: impl FnOnce() -> bool,
+    ) -> bool {
+        self.stamp.origin == other.stamp.origin
+            || (self.stamp.epoch > other.stamp.epoch && !is_late())
+            || seen.contains(other.dot())
+    }
+
+    /// Whether `dot` or `context` has a dot that is neither of this version's origin nor in its `seen`.
+    #[inline]
+    fn lacks_any(self, seen: &Seen, dot: Dot, context: [&Seen; 2]) -> bool {
+        let is_unseen = |dot: &Dot| dot.origin != self.stamp.origin && !seen.contains(*dot);
+        is_unseen(&dot) || context.iter().any(|it| it.entries().iter().any(is_unseen))
+    }
+
+    /// Adds the `dot` and the causal `context` of a superseded version to this version's `beaten_dots`.
+    #[inline]
+    pub(super) fn absorb(self, seen: &Seen, beaten_dots: &mut Seen, dot: Dot, context: [&Seen; 2]) {
+        if self.lacks_any(seen, dot, context) {
+            beaten_dots.insert(dot);
+            context.into_iter().for_each(|it| beaten_dots.merge(it));
+            // Remove the redundant dots: those of this version's own origin, and those that `seen` already has.
+            beaten_dots.forget(self.dot(), seen);
+        }
+    }
+
     /// Returns the cell's contribution to the hash that `WATCH` compares: a hash of its dot, or 0 for a tombstone.
     /// Voters of all releases must compute the same value.
     #[inline]
@@ -309,12 +341,9 @@ impl Cell {
         }
     }
 
-    /// Whether the writer of this version had seen `other`. A writer has seen its own writes, and all writes of earlier
-    /// epochs except late ones. `is_late` says whether `other` is a late write.
+    /// Whether the writer of this version had seen `other`; see `CellRef::has_seen`.
     fn has_seen(&self, other: &Self, is_late: impl FnOnce() -> bool) -> bool {
-        self.origin() == other.origin()
-            || (self.provenance.epoch > other.provenance.epoch && !is_late())
-            || self.seen().contains(other.dot())
+        self.as_cell_ref().has_seen(self.seen(), other.as_cell_ref(), is_late)
     }
 
     /// Called when this version replaces `other`. Returns `other` as the loser of a conflict, unless the writer of this
@@ -333,20 +362,12 @@ impl Cell {
 
     /// Adds the superseded version `other`, and its causal context, to this cell's `beaten_dots`.
     pub(super) fn absorb(&mut self, other: &Self) {
-        let is_unseen = |dot: &Dot| dot.origin != self.origin() && !self.seen().contains(*dot);
-        let dot = other.dot();
-        let mut other_context = other.seen().entries().iter().chain(other.beaten_dots().entries());
+        let own = CellRef { stamp: self.stamp(), seq: self.seq(), value: None };
         // Keep sharing the provenance if there is nothing to add.
-        if !is_unseen(&dot) && !other_context.any(is_unseen) {
-            return;
+        if own.lacks_any(self.seen(), other.dot(), other.causal_context()) {
+            let Provenance { seen, beaten_dots, .. } = Arc::make_mut(&mut self.provenance);
+            own.absorb(seen, beaten_dots, other.dot(), other.causal_context());
         }
-        let own_dot = self.dot();
-        let Provenance { seen, beaten_dots, .. } = Arc::make_mut(&mut self.provenance);
-        beaten_dots.insert(dot);
-        beaten_dots.merge(other.seen());
-        beaten_dots.merge(other.beaten_dots());
-        // Remove the dots that are redundant: those of this version's own origin, and those that `seen` already has.
-        beaten_dots.forget(own_dot, seen);
     }
 
     /// Absorbs a version that arrives now and loses to this one. Returns this version's stamp if the two were

@@ -28,6 +28,7 @@ use crate::protocol::model::packed::{Packer, Unpacker};
 use crate::protocol::model::role::Role;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::store::entry::Entry;
+use crate::protocol::store::hash_cell;
 use crate::protocol::store::version::CellRef;
 
 /// The longest record that is stored in a slab, an array of records of one size. A longer one gets its own allocation.
@@ -170,6 +171,25 @@ impl<'a> Editor<'a> {
         record.0.extend_from_slice(&Header::EMPTY.bytes());
 
         Self { cells_start: record.0.len(), bytes: &mut record.0, scratch, header: Header::EMPTY }
+    }
+
+    /// Opens a copy of a record, in `record`. The record of a string or a deleted key becomes a table with one control.
+    #[inline]
+    pub(in crate::protocol::store) fn copy(
+        original: RawRecord<'_>,
+        record: &'a mut Packer,
+        scratch: &'a mut Packer,
+    ) -> Self {
+        let Some(cell) = original.single_cell() else {
+            original.0.clone_into(&mut record.0);
+            return Self::open(&mut record.0, scratch);
+        };
+        let (key, (seen, beaten_dots)) = (original.key(), cell.causal_context());
+        let mut table = Self::create(key, record, scratch);
+        table.add_hash_sum_if_needed(cell.role);
+        table.put_only_cell(&SplitField::of(&[]), cell.as_cell_ref(), [&seen, &beaten_dots]);
+        table.set_hash_sum(Fingerprint(hash_cell(key, &[], cell.as_cell_ref())));
+        table
     }
 
     /// Opens a table for editing, and drops any padding after its directory.
