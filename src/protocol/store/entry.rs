@@ -53,6 +53,8 @@ pub(super) struct Fields {
     duplicate_adds: u32,
     /// The bytes of all names and values.
     pub(super) bytes: usize,
+    /// The part of `bytes` that is the names of tombstones.
+    tombstone_bytes: usize,
     /// No cell's name and value have ever had more than `1 << largest_cell_bits` bytes together. It never decreases.
     largest_cell_bits: u8,
 
@@ -67,7 +69,16 @@ fn bytes_of(field: &[u8], cell: &Cell) -> usize {
     field.len() + cell.content.value().map_or(0, <[u8]>::len)
 }
 
+fn tombstone_bytes_of(field: &[u8], cell: &Cell) -> usize {
+    if cell.is_live() { 0 } else { field.len() }
+}
+
 impl Fields {
+    /// Returns the bytes of the live cells' names and values.
+    pub(super) fn live_bytes(&self) -> usize {
+        self.bytes - self.tombstone_bytes
+    }
+
     /// Builds the fields from cells that are already sorted by name.
     pub(super) fn sorted(all: Vec<(Field, Cell)>) -> Self {
         let (mut fields, mut previous_member) = (Self::default(), None);
@@ -75,6 +86,7 @@ impl Fields {
             let role = Role::of(field);
             fields.live_counts[role.index()] += u32::from(Self::is_counted(field, cell));
             fields.add_bytes(bytes_of(field, cell));
+            fields.tombstone_bytes += tombstone_bytes_of(field, cell);
             if role == Role::Set && cell.is_live() {
                 // The adds of one member are adjacent, because their names share a prefix.
                 let member = role::set_prefix_of(field);
@@ -164,6 +176,7 @@ impl Fields {
         self.update_counts(&field, was_counted, Self::is_counted(&field, &cell));
 
         self.add_bytes(bytes_of(&field, &cell));
+        self.tombstone_bytes += tombstone_bytes_of(&field, &cell);
         let may_pack = record::is_small_enough_to_pack(self.cells.len() + 1, self.bytes);
         self.cells.insert(field, cell, hasher, may_pack)
     }
@@ -188,7 +201,10 @@ impl Fields {
     /// Replaces a cell by another version with the same name.
     pub(super) fn replace(&mut self, field: &[u8], position: CellPosition, cell: Cell) {
         let (is_counted, bytes) = (Self::is_counted(field, &cell), bytes_of(field, &cell));
+        let tombstone_bytes = tombstone_bytes_of(field, &cell);
         if let Some(old) = self.cells.replace(position, cell) {
+            self.tombstone_bytes =
+                self.tombstone_bytes + tombstone_bytes - tombstone_bytes_of(field, &old);
             self.add_bytes(bytes);
             self.bytes -= bytes_of(field, &old);
             self.update_counts(field, Self::is_counted(field, &old), is_counted);
@@ -197,6 +213,7 @@ impl Fields {
 
     pub(super) fn remove(&mut self, field: &[u8]) -> Option<Cell> {
         let old = self.cells.remove(field)?;
+        self.tombstone_bytes -= tombstone_bytes_of(field, &old);
         self.bytes -= bytes_of(field, &old);
         let is_counted = false;
         self.update_counts(field, Self::is_counted(field, &old), is_counted);
@@ -222,11 +239,12 @@ impl Fields {
 
     /// Removes the cells for which `is_covered` returns true.
     pub(super) fn remove_where(&mut self, mut is_covered: impl FnMut(&[u8], &Cell) -> bool) {
-        let Self { cells, live_counts, bytes, .. } = self;
+        let Self { cells, live_counts, bytes, tombstone_bytes, .. } = self;
         cells.retain(|field, cell| {
             let is_removed = is_covered(field, cell);
             if is_removed {
                 *bytes -= bytes_of(field, cell);
+                *tombstone_bytes -= tombstone_bytes_of(field, cell);
                 live_counts[Role::of(field).index()] -= u32::from(Self::is_counted(field, cell));
             }
             !is_removed

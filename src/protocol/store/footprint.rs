@@ -110,9 +110,13 @@ pub(super) fn packed_structure_bytes(record: &Record<'_>) -> usize {
         + deadlines * (PACKED_FIELD_BYTES + TTL_INDEX_ENTRY_BYTES)
 }
 
-/// Returns the total memory of a key's live cells.
+/// Returns the total memory of a key's live cells. It visits only the cells of a packed key, which are few.
 pub(super) fn key_bytes(view: &View<'_>) -> usize {
-    structure_bytes(view) + view.cells().filter_map(|cell| cell.content_bytes()).sum::<usize>()
+    let content_bytes = match view.fields() {
+        Some(fields) => fields.live_bytes() + view.string().map_or(0, <[u8]>::len),
+        None => view.cells().filter_map(|cell| cell.content_bytes()).sum(),
+    };
+    structure_bytes(view) + content_bytes
 }
 
 #[cfg(test)]
