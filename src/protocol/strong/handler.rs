@@ -116,7 +116,8 @@ impl InputHandler<'_> {
                 // `in_order` makes a read wait for its client's earlier writes. A write needs no such flag, because
                 // writes always keep their order.
                 let in_order = in_order && !task.step.is_write();
-                self.dispatch(
+                self.dispatch_task(
+                    Some(task),
                     requester,
                     Call { in_order, ticket, author, ..Call::new(operation, moment) },
                 );

@@ -344,13 +344,15 @@ impl Requests {
         Some(Call { run: self.run_number, ..call })
     }
 
-    /// Queues a call as the service state requires. Returns the call if it is to run locally now.
+    /// Queues a call as the service state requires. Returns the call if it is to run locally now. `task` is the
+    /// decoded call, if the caller has it.
     pub(crate) fn enqueue(
         &mut self,
         cx: &mut RequestContext<'_>,
         service: ServiceState,
         requester: Requester,
         call: Call,
+        task: Option<&Task<'_>>,
     ) -> Option<Call> {
         match service {
             // The call has a ticket from another epoch, so another copy of it may have been applied then. Only that
@@ -402,7 +404,7 @@ impl Requests {
             ServiceState::Propose if !cx.log.has_quorum(cx.state, cx.peers, cx.hard_state) => {
                 self.answer(requester, Outcome::failed(Refusal::NoQuorum));
             }
-            ServiceState::Propose => self.queue_at_voter(cx, requester, call),
+            ServiceState::Propose => self.queue_at_voter(cx, requester, call, task),
         }
         None
     }

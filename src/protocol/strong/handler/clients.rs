@@ -12,6 +12,16 @@ use crate::protocol::wire::outcome::Outcome;
 impl InputHandler<'_> {
     /// Executes, queues or refuses a request, according to the service state.
     pub(super) fn dispatch(&mut self, requester: Requester, call: Call) {
+        self.dispatch_task(None, requester, call);
+    }
+
+    /// Like `dispatch`. `task` is what the call encodes, if the caller has it, and saves decoding it.
+    pub(super) fn dispatch_task(
+        &mut self,
+        task: Option<&Task<'_>>,
+        requester: Requester,
+        call: Call,
+    ) {
         // Each of the next three functions either deals with the call, or gives it back. A call that passes all of them
         // runs locally.
         // - `resolve_expired_ticket` deals with a forwarded write whose strong epoch has just ended.
@@ -26,7 +36,7 @@ impl InputHandler<'_> {
         let Some(call) = self.requests.admit(self.now, requester, call) else { return };
         let service = self.service();
         if let Some(call) =
-            self.with_requests(|requests, cx| requests.enqueue(cx, service, requester, call))
+            self.with_requests(|requests, cx| requests.enqueue(cx, service, requester, call, task))
         {
             let outcome = match Task::decode(&call.operation) {
                 Ok(task) => {

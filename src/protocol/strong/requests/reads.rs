@@ -72,23 +72,28 @@ impl Requests {
         cx: &RequestContext<'_>,
         requester: Requester,
         mut call: Call,
+        task: Option<&Task<'_>>,
     ) {
+        let decoded = task.is_none().then(|| Task::decode(&call.operation).ok()).flatten();
         // `goes_to_log` is about this call alone. `needs_run_in_log` is for a read that depends on the time, or that
         // follows such a read in its run. It takes the run's queued reads with it.
-        let (goes_to_log, needs_run_in_log) = match Task::decode(&call.operation) {
-            Ok(task) if call.in_order || task.step.is_write() => {
+        let (goes_to_log, needs_run_in_log) = match task.or(decoded.as_ref()) {
+            Some(task) if call.in_order || task.step.is_write() => {
                 self.may_have_queued_ttls |= task.step.uses_ttl_start();
                 (true, false)
             }
-            Ok(task) => (false, self.is_run_in_log || depends_on_time(cx, &task, &OnceCell::new())),
+            Some(task) => {
+                (false, self.is_run_in_log || depends_on_time(cx, task, &OnceCell::new()))
+            }
             // Two kinds of calls are not tasks: the data of a restored backup, and late writes. They go to the log. Any
             // other undecodable call would halt every voter that applied it, so it goes to the query, where
             // `answer_reads` refuses it.
-            Err(_) => {
+            None => {
                 let bytes = &call.operation;
                 (RestoreBatch::decode(bytes).is_some() || LateBatch::decode(bytes).is_some(), false)
             }
         };
+        drop(decoded);
         #[cfg(test)]
         let goes_to_log =
             goes_to_log || needs_run_in_log && cx.state.has_injected_bug(InjectedBug::SplitsReads);

@@ -30,7 +30,7 @@ fn held_requests_time_out_in_order() {
     let timeout_at = Time::START + REQUEST_TIMEOUT;
     for (requester, at) in requesters.into_iter().zip([Time::START, timeout_at]) {
         cx.now = at;
-        assert!(requests.enqueue(cx, service, requester, call(1)).is_none());
+        assert!(requests.enqueue(cx, service, requester, call(1), None).is_none());
     }
     let awaits_strong_start = true;
     requests.fail_overdue(cx, service, awaits_strong_start);
