@@ -372,7 +372,7 @@ fn damage_is_salvaged() {
     assert_eq!(recovery.skipped[0].offset, frame_offset);
     assert_eq!(journal.state(), State::CatchingUp);
     let pending_position = journal.append(b"four");
-    wait_until("written", || journal.counts().syncs > 0);
+    wait_until("synced", || journal.counts().syncs > 0);
     assert_eq!(journal.durable(), Position(0));
     drop(journal);
     // Without a snapshot nothing has changed.
