@@ -10,7 +10,8 @@
 //!
 //! Even that wake-up would delay the messages that a client's write waits for. So a thread may send while it holds a
 //! [`Cork`], a guard that defers wake-ups. When it drops the guard and the QUIC thread is parked, it runs the
-//! transmitting tasks itself (*inline*).
+//! transmitting tasks itself (*inline*). A thread with more work waiting leaves its pushes to the QUIC thread; see
+//! `pressure`. On Linux, the timers that those tasks set do not wake the QUIC thread either; see `PollTimer`.
 //!
 //! Invariants:
 //! - Only this thread runs a task, unless the task is marked *portable*, which lets any thread run it inline. A task
@@ -41,9 +42,10 @@ use std::time::{Duration, Instant};
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Registry, Token};
 
+use super::pressure;
 use super::watchdog::Watchdog;
 use crate::lock::Mutex;
-use crate::system;
+use crate::system::{self, PollTimer};
 
 /// The maximum number of events per poll. There are few sockets: one per node.
 const EVENTS_MAX: usize = 64;
@@ -67,8 +69,9 @@ const EARLY_WAKE_MAX: Duration = Duration::from_millis(1);
 /// thread.
 const STALL_TIME: Duration = Duration::from_secs(2);
 
-/// The poll token of a wake-up from another thread. A socket's token is its id.
+/// The poll tokens of a wake-up from another thread, and of `Driver::poll_timer`. A socket's token is its id.
 const WAKER_TOKEN: Token = Token(usize::MAX);
+const TIMER_TOKEN: Token = Token(usize::MAX - 1);
 
 static DRIVER: OnceLock<Result<Driver, ErrorKind>> = OnceLock::new();
 
@@ -84,8 +87,8 @@ thread_local! {
 }
 
 /// A guard that defers wake-ups: while a thread holds one, its sends wake no other thread. When the thread drops its
-/// last cork, it runs the portable tasks inline, which transmits urgent frames, and wakes the QUIC thread for the rest.
-/// If the QUIC thread is awake anyway, it does all of the work.
+/// last cork, it runs the portable tasks inline, which transmits urgent frames and pushes, and wakes the QUIC thread
+/// for the rest. If the QUIC thread is awake anyway, it does all of the work.
 ///
 /// Use it when sending under a lock, and drop it after the lock. A woken thread often preempts the thread that woke it,
 /// and would then find the lock still held.
@@ -95,6 +98,15 @@ impl Cork {
     pub(crate) fn new() -> Self {
         CORK_COUNT.set(CORK_COUNT.get() + 1);
         Self(PhantomData)
+    }
+
+    /// Leaves what this thread has sent under its corks to the QUIC thread. Call it before work that may take long.
+    pub(crate) fn hand_over() {
+        if HAS_CORKED_WORK.get()
+            && let Ok(driver) = driver()
+        {
+            driver.unpark();
+        }
     }
 
     /// Calls `waker` when this thread drops its last cork, after the inline tasks, or at once if it holds no cork. The
@@ -121,6 +133,7 @@ impl Drop for Cork {
             && let Ok(driver) = driver()
         {
             driver.run_inline();
+            pressure::record_send();
             HAS_CORKED_WORK.set(false);
         }
         CORK_COUNT.set(remaining_corks);
@@ -151,6 +164,10 @@ struct Driver {
     is_parked: AtomicBool,
     /// Interrupts the poll, to unpark the QUIC thread.
     poll_waker: mio::Waker,
+    /// Ends the poll in time for a timer that another thread has added meanwhile, and whether it is set. Both change
+    /// only under the lock of `timers`.
+    poll_timer: PollTimer,
+    is_poll_timer_set: AtomicBool,
     registry: Registry,
     sockets: Mutex<HashMap<usize, Weak<Readiness>>>,
     next_socket_id: AtomicUsize,
@@ -174,6 +191,8 @@ fn driver() -> io::Result<&'static Driver> {
                 watchdog: Watchdog::default(),
                 is_parked: AtomicBool::new(false),
                 poll_waker: mio::Waker::new(poll.registry(), WAKER_TOKEN)?,
+                poll_timer: PollTimer::new(poll.registry(), TIMER_TOKEN)?,
+                is_poll_timer_set: AtomicBool::new(false),
                 registry: poll.registry().try_clone()?,
                 sockets: Mutex::default(),
                 next_socket_id: AtomicUsize::new(0),
@@ -222,21 +241,29 @@ pub(crate) fn spawn_job(job: impl FnOnce() + Send + 'static) {
 
 /// Spawns a task on the QUIC thread.
 pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
-    let is_portable = false;
-    spawn_task(Box::pin(future), is_portable);
+    spawn_task(Box::pin(future), Portable::Never);
 }
 
-/// Spawns a task that any thread may run. It must only move bytes, and never call a node's event handler.
-pub(super) fn spawn_portable(future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-    let is_portable = true;
-    spawn_task(future, is_portable);
+/// Spawns a task that any thread may run; see [`Portable`].
+pub(crate) fn spawn_portable(future: impl Future<Output = ()> + Send + 'static) {
+    spawn_task(Box::pin(future), Portable::Always);
 }
 
-fn spawn_task(future: Pin<Box<dyn Future<Output = ()> + Send>>, is_portable: bool) {
+/// Whether threads other than the QUIC thread may run a task. Such a task must only move bytes, and never call a node's
+/// event handler.
+#[derive(Clone, Copy)]
+pub(super) enum Portable {
+    Never,
+    /// A busy thread leaves it to the QUIC thread; see `pressure`.
+    UnlessBusy,
+    Always,
+}
+
+pub(super) fn spawn_task(future: Pin<Box<dyn Future<Output = ()> + Send>>, portable: Portable) {
     match driver() {
         Ok(driver) => {
             let (future, is_queued) = (Mutex::new(Some(future)), AtomicBool::new(true));
-            driver.enqueue(Arc::new(Task { future, is_queued, is_portable }));
+            driver.enqueue(Arc::new(Task { future, is_queued, portable }));
         }
         // Logging is enough: without the driver, a node fails to bind before it spawns any task.
         Err(error) => log::error!("cannot start the QUIC thread: {error}"),
@@ -249,8 +276,7 @@ struct Task {
     future: Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>,
     /// Whether the task is in the ready queue.
     is_queued: AtomicBool,
-    /// Whether any thread may run it.
-    is_portable: bool,
+    portable: Portable,
 }
 
 impl Wake for Task {
@@ -302,6 +328,12 @@ impl Driver {
     /// Runs portable tasks on the calling thread while the QUIC thread is parked, and unparks it for any remaining
     /// work.
     fn run_inline(&self) {
+        let is_busy = pressure::is_busy();
+        let may_run = |task: &Arc<Task>| match task.portable {
+            Portable::Never => false,
+            Portable::UnlessBusy => !is_busy,
+            Portable::Always => true,
+        };
         for _ in 0..INLINE_TASKS_MAX {
             let mut ready = self.ready_tasks.lock();
             let is_idle = ready.is_empty() && self.jobs.lock().is_empty();
@@ -309,7 +341,7 @@ impl Driver {
             if is_idle || !self.is_parked.load(Ordering::SeqCst) {
                 return;
             }
-            let Some(index) = ready.iter().position(|task| task.is_portable) else { break };
+            let Some(index) = ready.iter().position(may_run) else { break };
             let task = ready.remove(index);
             drop(ready);
             task.run();
@@ -341,14 +373,14 @@ impl Driver {
             if HAS_CORKED_WORK.get() {
                 self.unpark();
             }
-            if let Err(error) = self.poll.lock().poll(&mut events, timeout)
+            if let Err(error) = pressure::measure(|| self.poll.lock().poll(&mut events, timeout))
                 && error.kind() != ErrorKind::Interrupted
             {
                 log::error!("the QUIC event loop failed: {error}; restart the node");
                 return;
             }
             self.is_parked.store(false, Ordering::SeqCst);
-            for event in events.iter().filter(|event| event.token() != WAKER_TOKEN) {
+            for event in events.iter().filter(|event| event.token() < TIMER_TOKEN) {
                 let socket = self.sockets.lock().get(&event.token().0).and_then(Weak::upgrade);
                 if let Some(socket) = socket {
                     socket.on_readable();
@@ -408,6 +440,10 @@ impl Driver {
     fn fire_timers(&self) {
         let mut due = Vec::new();
         let mut timers = self.timers.lock();
+        if self.is_poll_timer_set.swap(false, Ordering::Relaxed) {
+            // The next poll's own timeout takes over. If this fails, that poll merely ends early.
+            self.poll_timer.set(Duration::ZERO).ok();
+        }
         if timers.is_empty() {
             return;
         }
@@ -490,7 +526,8 @@ impl Drop for Readiness {
     }
 }
 
-/// Waits for the next multiple of `period` on a clock that the whole process shares, so that periodic tasks wake together.
+/// Waits for the next multiple of `period` on a clock that the whole process shares, so that periodic tasks wake
+/// together.
 pub(crate) fn tick(period: Duration) -> Alarm {
     static CLOCK_ZERO: OnceLock<Instant> = OnceLock::new();
     let (clock_zero, now) = (*CLOCK_ZERO.get_or_init(Instant::now), Instant::now());
@@ -551,12 +588,15 @@ impl Future for Alarm {
             let mut timers = driver.timers.lock();
             timers.insert(key, waker.clone());
             let is_earliest = timers.first_key_value().is_some_and(|(first, _)| *first == key);
+            // A parked QUIC thread has computed its poll timeout without this timer.
+            if is_earliest && driver.is_parked.load(Ordering::SeqCst) {
+                match driver.poll_timer.set(deadline - now) {
+                    Ok(()) => driver.is_poll_timer_set.store(true, Ordering::Relaxed),
+                    Err(_) => driver.unpark(),
+                }
+            }
             drop(timers);
             self.registration = Some((key, waker));
-            // A parked QUIC thread has computed its poll timeout without this timer.
-            if is_earliest {
-                driver.unpark();
-            }
         }
         Poll::Pending
     }
@@ -638,13 +678,35 @@ mod tests {
                     futures_lite::future::yield_now().await;
                     ran.send(is_portable || thread::current().name() == Some("quic")).unwrap();
                 };
-                spawn_task(Box::pin(task), is_portable);
+                spawn_task(
+                    Box::pin(task),
+                    if is_portable { Portable::Always } else { Portable::Never },
+                );
             }
             drop(cork);
             for _ in 0..count {
                 assert_eq!(received.recv_timeout(Duration::from_secs(20)), Ok(true));
             }
         }
+    }
+
+    /// An idle thread runs the task itself whenever the QUIC thread is parked, and a busy one never does.
+    #[test]
+    fn a_busy_thread_leaves_pushes_to_the_quic_thread() {
+        let (ran, received) = std::sync::mpsc::channel();
+        let mut inline_counts = [0; 2];
+        for round in 0..200 {
+            let is_busy = round % 2 == 1;
+            thread::sleep(Duration::from_millis(1));
+            pressure::set_busy(is_busy);
+            let (cork, ran) = (Cork::new(), ran.clone());
+            let task = async move { ran.send(thread::current().id()).unwrap() };
+            spawn_task(Box::pin(task), Portable::UnlessBusy);
+            drop(cork);
+            let runner = received.recv_timeout(Duration::from_secs(20)).unwrap();
+            inline_counts[usize::from(is_busy)] += usize::from(runner == thread::current().id());
+        }
+        assert!(inline_counts[0] > 0 && inline_counts[1] == 0, "{inline_counts:?}");
     }
 
     /// A deferred waker is called once, when the last cork is dropped. Deferring also works from a task on the QUIC

@@ -34,7 +34,7 @@ use quinn::{Connection, ReadError, RecvStream, SendStream};
 
 use super::announcement::{ANNOUNCEMENT_INTERVAL, AnnouncedDelays};
 use super::congestion::CongestionMonitor;
-use super::driver::{self, Alarm};
+use super::driver::{self, Alarm, Portable};
 use super::fallback::Fallback;
 use super::frame::{self, Frame, FrameReader, STREAM_EXCHANGE, STREAM_PUSH};
 use super::hello::{CloseCode, CloseReason, ConnectionEnd, PeerHello, RunInfo};
@@ -441,7 +441,7 @@ impl Link {
             }
         });
         let link = Arc::clone(self);
-        driver::spawn(async move { link.write_pushes(to_peer).await });
+        driver::spawn_task(Box::pin(link.write_pushes(to_peer)), Portable::UnlessBusy);
         let (link, task_net) = (Arc::clone(self), net.non_owning());
         driver::spawn(async move { link.read_datagrams(&task_net).await });
         let (link, net) = (Arc::clone(self), net.non_owning());
@@ -620,7 +620,7 @@ impl Link {
         // Any thread may run a *portable* task. So a thread that sends an urgent frame may run its writer itself,
         // without waking the QUIC thread.
         match id {
-            URGENT_EXCHANGE => driver::spawn_portable(Box::pin(writer)),
+            URGENT_EXCHANGE => driver::spawn_portable(writer),
             _ => driver::spawn(writer),
         }
         queue

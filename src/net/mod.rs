@@ -22,7 +22,8 @@
 //!
 //! The files:
 //! - `identity`: the secret, keys, certificates and ids; `tuning`: QUIC's settings and their reasons.
-//! - `driver`, `watchdog`: the QUIC thread; `socket`: UDP under quinn; `datagrams`: the socket's system calls.
+//! - `driver`, `watchdog`: the QUIC thread; `pressure`: whether a thread sends by itself or leaves it to that one.
+//! - `socket`: UDP under quinn; `datagrams`: the socket's system calls.
 //! - `emulation`: the emulated network of a profile; `faults`: cuts, latency and loss set at run time.
 //! - `announcement`: warns peers of latency that faults add; `loss`: distinguishes lost packets from late ones.
 //! - `hello`: the handshake message and close reasons; `listener`: accepts connections and runs the handshake.
@@ -87,6 +88,7 @@ mod listener;
 mod loss;
 mod outage;
 mod paths;
+pub(crate) mod pressure;
 mod probes;
 mod quarantine;
 mod refusals;
@@ -106,7 +108,9 @@ pub use boundary::{
     Sent, URGENT_EXCHANGE,
 };
 pub(crate) use cluster_id::Membership;
-pub(crate) use driver::{Alarm, Cork, is_event_loop, spawn, spawn_job, stalled_for, tick};
+pub(crate) use driver::{
+    Alarm, Cork, is_event_loop, spawn, spawn_job, spawn_portable, stalled_for, tick,
+};
 pub use emulation::{Emulation, EmulationCount, load_profile};
 pub use faults::LinkFault;
 pub use hello::RefusedReason;

@@ -336,7 +336,7 @@ impl Runtime for DriverRuntime {
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
         // quinn's tasks only move bytes, so any thread may run them.
-        driver::spawn_portable(future);
+        driver::spawn_task(future, driver::Portable::Always);
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {

@@ -10,10 +10,17 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, Thread};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The interval of the watchdog's checks. If the same work is running at two checks in a row, its thread is replaced.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The interval of the checks after one that has found no work running.
+const IDLE_WATCH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The watchdog parks after this long without work. Unparking it delays the next message, so it does not park between
+/// the writes of a person.
+const PARK_AFTER: Duration = Duration::from_secs(1);
 
 /// The state that the event loop's thread shares with the watchdog's thread.
 #[derive(Default)]
@@ -43,12 +50,18 @@ impl Watchdog {
     /// returns whether it succeeded.
     pub(super) fn watch(&self, replace_thread: impl Fn() -> bool) {
         self.thread.get_or_init(thread::current);
+        let mut last_change = (0, Instant::now());
         loop {
             let count = self.transition_count.load(Ordering::SeqCst);
-            thread::sleep(WATCH_INTERVAL);
+            if count != last_change.0 {
+                last_change = (count, Instant::now());
+            }
             let was_idle = count.is_multiple_of(2);
+            thread::sleep(if was_idle { IDLE_WATCH_INTERVAL } else { WATCH_INTERVAL });
             if was_idle {
-                self.park_until_work(count);
+                if last_change.1.elapsed() >= PARK_AFTER {
+                    self.park_until_work(count);
+                }
             } else if self.try_end_work(count) {
                 // The same work has run for a whole interval, and its thread has now lost the event loop.
                 while !replace_thread() {

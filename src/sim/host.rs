@@ -218,6 +218,13 @@ impl Replica {
         self.shard.config().shard
     }
 
+    /// Lets the shard delay its pushes as a server would, and promises to call it again when they are due. A simulated
+    /// node takes no CPU time, so it is never busy.
+    fn allow_delayed_pushes(&mut self) {
+        let is_busy = false;
+        self.output.comes_back = self.shard.gossip().should_gather_pushes(is_busy);
+    }
+
     /// Calls `run` with the agent, if there is one. Its `ReplicaContext` argument lends the agent the shard, the output
     /// and the time.
     fn with_agent<T>(

@@ -5,11 +5,13 @@
 //! follows.
 //!
 //! `deadline` has deadlines that also expire while the machine sleeps, `files` keeps clients from using up the
-//! process's file descriptors, and `sddl` reads Windows access control lists.
+//! process's file descriptors, `poll_timer` ends another thread's poll on time, and `sddl` reads Windows access control
+//! lists.
 
 pub(crate) mod advice;
 mod deadline;
 mod files;
+mod poll_timer;
 #[cfg(any(windows, test))]
 mod sddl;
 #[cfg(unix)]
@@ -29,6 +31,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 pub(crate) use deadline::Deadline;
 pub(crate) use files::{ClientFile, ExtraFiles, client_files, reserved_files};
+pub(crate) use poll_timer::PollTimer;
 #[cfg(unix)]
 pub(crate) use unix::*;
 #[cfg(windows)]

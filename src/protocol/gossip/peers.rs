@@ -99,7 +99,8 @@ pub(crate) struct Peers {
     /// The sorted ids of the live peers. With `default_link`, it also lists this node and nodes that are down, because
     /// all nodes of a large simulation then share one list to save memory.
     ids: Arc<Vec<NodeId>>,
-    /// The state of each peer. `None` marks a node in `ids` that is not a live peer, which happens only with `default_link`.
+    /// The state of each peer. `None` marks a node in `ids` that is not a live peer, which happens only with
+    /// `default_link`.
     links: BTreeMap<NodeId, Option<Peer>>,
     /// The state of every node in `ids` that has no entry in `links`. Only a simulation sets it; see [`Self::assume`].
     default_link: Option<Peer>,
@@ -154,8 +155,8 @@ impl Peer {
 
 impl Peers {
     /// Creates the peers of a simulated node that starts with working links to all of the sorted `ids` except `me`. One
-    /// shared state, `default_link`, stands for all links, and a link gets a copy of its own only when `live_mut` asks for
-    /// it.
+    /// shared state, `default_link`, stands for all links, and a link gets a copy of its own only when `live_mut` asks
+    /// for it.
     pub(super) fn assume(ids: Arc<Vec<NodeId>>, me: NodeId, round_trip: Duration) -> Self {
         Self {
             round_trip_counts: (ids.len() > 1)
@@ -196,10 +197,14 @@ impl Peers {
         }
     }
 
+    /// Returns the longest round trip to a live peer, or zero.
+    pub(crate) fn slowest_round_trip(&self) -> Duration {
+        self.round_trip_counts.keys().next_back().copied().unwrap_or_default()
+    }
+
     /// Updates the slack that is added to timeouts, from the slowest live peer's round trip.
     pub(crate) fn update_slack(&mut self, now: Time) {
-        let slowest = self.round_trip_counts.keys().next_back().copied();
-        self.slack.update(now, slowest.unwrap_or_default());
+        self.slack.update(now, self.slowest_round_trip());
     }
 
     /// Returns the state of `peer`, if it is up.
@@ -357,8 +362,8 @@ impl Peers {
         }
     }
 
-    /// Returns the number of hubs for a write, when `node_count` exceeds the fan-out: about √`node_count`, at least 2, but no
-    /// more than the fan-out.
+    /// Returns the number of hubs for a write, when `node_count` exceeds the fan-out: about √`node_count`, at least 2,
+    /// but no more than the fan-out.
     pub(crate) fn hub_count(node_count: usize, fanout: usize) -> usize {
         node_count.isqrt().max(2).min(fanout.max(1))
     }

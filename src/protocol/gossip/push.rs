@@ -11,7 +11,7 @@
 //! Every message costs processor time, so a shard limits the rate of its pushes. Each push starts a short *pause*. A
 //! write that comes during the pause is *held back*, and is sent together with the other writes of that pause. They
 //! leave when the pause ends, when 256 KiB are waiting, or when the shard sends a message of another kind. A write
-//! after a quiet time is never held back.
+//! after a quiet time is never held back. On fast links the pause applies only while the writing thread is busy.
 //!
 //! The push of a large value may wait in the queue of a slow link, and a client may overwrite the value meanwhile. A
 //! periodic check *withdraws* such pushes: it removes them from the queue.
@@ -39,6 +39,9 @@ const RELAY_BATCH_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 /// The length of the pause after a push, per receiver. Even a tiny message costs its sender and receiver 80 to 200 µs
 /// of processor time together.
 const PAUSE_PER_PEER: Duration = Duration::from_micros(250);
+/// On links with a longer round trip than this, a pause adds little to a write's time, and so always applies.
+const FAST_ROUND_TRIP_MAX: Duration = Duration::from_millis(1);
+
 /// More receivers than this do not lengthen the pause.
 const PAUSE_PEERS_MAX: usize = 16;
 
@@ -198,6 +201,11 @@ impl Gossip {
             (legs.unwrap_or_else(|| self.peers.legs(config.node, config.fanout)).into(), window)
         });
         route.clone()
+    }
+
+    /// Whether the shard's caller should allow pushes to be held back: while it `is_busy`, or if a link is slow.
+    pub(crate) fn should_gather_pushes(&self, is_busy: bool) -> bool {
+        is_busy || self.peers.slowest_round_trip() > FAST_ROUND_TRIP_MAX
     }
 
     /// Returns when the held-back pushes are due, if there are any.
@@ -374,6 +382,20 @@ mod tests {
         assert_eq!(add(after(250), "b"), (1, None));
         assert_eq!(add(after(300), "b"), (0, Some(after(500))));
         assert_eq!([add(after(5_000), "a"), add(after(5_010), "a")], [(1, None); 2]);
+    }
+
+    #[test]
+    fn pushes_gather_while_the_caller_is_busy_or_any_link_is_slow() {
+        let mut shard = shard(1);
+        let gathers = |shard: &Shard| {
+            [false, true].map(|is_busy| shard.gossip().should_gather_pushes(is_busy))
+        };
+        assert_eq!(gathers(&shard), [false, true]);
+        let slow = Input::PeerUp(NodeId(3), Duration::from_millis(4));
+        shard.handle(Time::START, slow, &mut Output::default());
+        assert_eq!(gathers(&shard), [true, true]);
+        shard.handle(Time::START, Input::PeerDown(NodeId(3)), &mut Output::default());
+        assert_eq!(gathers(&shard), [false, true]);
     }
 
     #[test]

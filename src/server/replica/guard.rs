@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 
 use super::sharing::Unflushed;
 use super::{Guarded, Replica};
-use crate::net::Cork;
+use crate::net::{Cork, pressure};
 use crate::protocol::boundary::{Input, Output, Reply, Request};
 use crate::protocol::cell::Key;
 use crate::protocol::shard::Shard;
@@ -285,7 +285,8 @@ impl<'a> ShardGuard<'a> {
             return None;
         }
         // `comes_back` is the promise of another flush when the pushes are due. It allows the shard to delay them.
-        self.guarded.output.comes_back = self.may_delay_pushes;
+        self.guarded.output.comes_back = self.may_delay_pushes
+            && self.shard().gossip().should_gather_pushes(pressure::is_busy());
         self.replica.flush(&mut self.guarded, self.now)
     }
 }

@@ -84,6 +84,7 @@ impl Inbox {
 impl Replica {
     /// Locks the shard, and first handles the whole inbox.
     pub(super) fn lock_after_inbox(&self) -> ShardGuard<'_> {
+        let _cork = Cork::new();
         let mut guarded = self.shard.lock();
         self.flush_other_batches(&mut guarded, None);
         self.update_memory_budget(&mut guarded);
@@ -180,12 +181,13 @@ impl Replica {
                 return self.evict_if_due();
             }
             let Some(mut guarded) = self.shard.try_lock() else { return };
+            Cork::hand_over();
+            // The `Cork` defers wake-ups of other threads until it is dropped, after the unlock.
+            let cork = Cork::new();
             // Clients' replies may be waiting for output that was left unflushed (see `sharing`). Flush it before any
             // work that may take long.
             self.flush_other_batches(&mut guarded, None);
             self.update_memory_budget(&mut guarded);
-            // The `Cork` defers wake-ups of other threads until it is dropped, after the unlock.
-            let cork = Cork::new();
             let began_at = *began_at.get_or_insert_with(Instant::now);
             while let Some(input) = self.inbox.pop() {
                 self.process(&mut guarded, input);

@@ -8,6 +8,7 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 
 use super::{Guarded, Replica};
+use crate::net::pressure;
 use crate::protocol::cluster::agent::Draft;
 use crate::protocol::cluster::message::{Message, Outgoing};
 use crate::protocol::cluster::replica::{Event, ReplicaAgent, ReplicaContext, ReplicaDisposition};
@@ -76,7 +77,8 @@ impl Replica {
     pub(crate) fn handle_agent_event(&self, guarded: &mut Guarded, now: Time, event: Event) {
         // For a routed batch, `comes_back` allows the shard to delay its pushes and send them together with later ones.
         // The replica's timer sends them when they are due.
-        guarded.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
+        guarded.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)))
+            && guarded.shard.gossip().should_gather_pushes(pressure::is_busy());
         // Update the measurements of how long writes take to converge.
         match &event {
             Event::LinkDown(peer) => self.convergence.peer_lost(*peer),
@@ -138,8 +140,8 @@ impl Replica {
         }
     }
 
-    /// Calls `run` with the agent and a `ReplicaContext`: the shard, its output, the time and the state of the node's disk.
-    /// Returns `None` if the replica has no agent.
+    /// Calls `run` with the agent and a `ReplicaContext`: the shard, its output, the time and the state of the node's
+    /// disk. Returns `None` if the replica has no agent.
     #[inline]
     fn with_agent<T>(
         &self,

@@ -69,9 +69,7 @@ impl HostContext<'_> {
 
     /// Processes the home replica's output after a client's commands.
     pub(super) fn finish_pipeline(&mut self) {
-        // Setting `comes_back` promises that this host will call the shard again, as the real listener does. The shard
-        // may then delay its pushes, to send several in one message.
-        self.host.replicas.iter_mut().for_each(|home| home.output.comes_back = true);
+        self.host.replicas.iter_mut().for_each(|home| home.allow_delayed_pushes());
         self.process_output(self.home_shard());
     }
 

@@ -247,9 +247,7 @@ impl HostContext<'_> {
         }
         let task = split::confine_to_shard(layout, shard, Cow::Borrowed(task));
         let moment = Moment { wall, dice: seed };
-        // `comes_back` promises that the node calls the shard again when its pushes are due. That lets the shard delay
-        // them for batching.
-        replica.output.comes_back = true;
+        replica.allow_delayed_pushes();
         let outcome =
             replica.shard.submit(now, Submission::new(token, &task, moment), &mut replica.output);
         let written = outcome.as_ref().and_then(Outcome::last_write);
@@ -290,8 +288,9 @@ impl HostContext<'_> {
     /// Passes an event to a data replica's agent, and carries out the output.
     fn notify_agent(&mut self, shard: ShardId, event: Event) {
         let Some(replica) = self.host.replica(shard) else { return };
-        // Let the shard delay its pushes (`comes_back`) only if the event is a batch of clients' requests.
-        replica.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
+        if let Event::Message(_, Message::Batch(_)) = event {
+            replica.allow_delayed_pushes();
+        }
         replica.with_agent(self.now, self.setup, |agent, context| agent.handle(context, event));
         self.process_output(shard);
     }
