@@ -5,9 +5,9 @@
 //!
 //! 1. If the write has no outcome yet, as in strong mode, it has no dot by which peers could recognize it. It is
 //!    *pending* until the outcome arrives.
-//! 2. Once A knows the dot, it *starts* the sample: it sends B and C an *arrival request* for the dot. That message is
-//!    `Sampling::Watch`, which is unrelated to the watches of keys. A member without a link gets its request when it
-//!    returns.
+//! 2. Once A knows the dot, it *starts* the sample: it soon sends B and C an *arrival request* for the dot. That
+//!    message is `Sampling::Watch`, which is unrelated to the watches of keys. A member without a link gets its request
+//!    when it returns.
 //! 3. B responds as soon as it has the write, so A never polls. B says how long ago the write arrived, and how long B
 //!    had the request. From these durations A estimates when the write arrived at B, without comparing clocks.
 //!    `docs/monitoring.md` lists the errors of this estimate.
@@ -25,13 +25,14 @@ pub(crate) mod watches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use self::arrivals::Arrivals;
 use self::samples::{ArrivalReport, Pending, Results, Samples};
 use self::watches::{ArrivalRequest, ArrivalRequests};
 use super::Replica;
 use crate::lock::Mutex;
+use crate::net::{self, Alarm};
 use crate::protocol::cluster::message::{Batch, CallKind, Message as Routed, Outgoing};
 use crate::protocol::cluster::reply::Reply;
 use crate::protocol::id::NodeId;
@@ -58,6 +59,9 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The average time between samples is also at least this much per peer, so that a node sends no more than about 50
 /// arrival requests a second.
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
+
+/// The arrival requests leave this long after the write, so that handling them does not delay it.
+const REQUEST_DELAY: Duration = Duration::from_millis(5);
 
 /// How many samples may be taken ahead of the rate, so that a few quick writes are all measured.
 const BURST: u32 = 5;
@@ -355,7 +359,7 @@ impl Replica {
         }
     }
 
-    /// Starts the sample of the write `dot`, and sends an arrival request to each linked peer.
+    /// Starts the sample of the write `dot`, and schedules an arrival request to each linked peer.
     fn start_sample(&self, shard: &Shard, issued_at: Time, dot: Dot) {
         let mut members = self.other_members(shard);
         if members.is_empty() {
@@ -375,7 +379,20 @@ impl Replica {
                 requested_at: now,
             });
         }
-        for peer in shard.peers() {
+        // Below wire level 25, a response does not say how long ago the write arrived, so the requests cannot wait.
+        let delay = if shard.wire_level() >= LEVEL_25 { REQUEST_DELAY } else { Duration::ZERO };
+        let (this, peers) = (self.this.clone(), Vec::from_iter(shard.peers()));
+        net::spawn_portable(async move {
+            Alarm::new(Instant::now() + delay).await;
+            if let Some(replica) = this.upgrade() {
+                replica.send_arrival_requests(id, dot, &peers);
+            }
+        });
+    }
+
+    fn send_arrival_requests(&self, id: u64, dot: Dot, peers: &[NodeId]) {
+        for &peer in peers {
+            self.convergence.samples.lock().record_request(id, peer, self.host.now());
             if !self.host.send_sampling(peer, self.id, Sampling::Watch { id, dot }) {
                 self.convergence.peer_lost(peer);
             }

@@ -24,7 +24,8 @@ pub(super) struct Arrivals {
     entries: VecDeque<Entry>,
 }
 
-/// Says that the writes of `last`'s origin after sequence number `previous_seq`, up to `last`, arrived at the time `at`.
+/// Says that the writes of `last`'s origin after sequence number `previous_seq`, up to `last`, arrived at the time
+/// `at`.
 struct Entry {
     previous_seq: u64,
     last: Dot,

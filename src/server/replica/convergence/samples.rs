@@ -177,7 +177,7 @@ impl Samples {
         results.switched_at = now;
     }
 
-    /// Opens a sample that waits for `members`. The caller sends the `linked` ones their arrival requests now.
+    /// Opens a sample that waits for `members`. The caller sends the `linked` ones their arrival requests soon.
     ///
     /// Returns the sample's id. It is random, because a peer may still answer a request from before this node's
     /// restart, and that answer must not match a new sample.
@@ -203,6 +203,15 @@ impl Samples {
             },
         );
         id
+    }
+
+    /// Records the exact time at which `peer` is sent the first arrival request of sample `id`.
+    pub(super) fn record_request(&mut self, id: u64, peer: NodeId, now: Time) {
+        if let Some(Some(sent_at)) =
+            self.open.get_mut(&id).and_then(|it| it.unconfirmed.get_mut(&peer))
+        {
+            *sent_at = now;
+        }
     }
 
     /// Records a peer's response. After the last response, it records the sample's result.
@@ -343,6 +352,16 @@ mod tests {
         samples.confirm(id, FAR, &report(0, 0, 100), at(110));
         assert_eq!(samples.results.lock().recent(at(110)), [ms(85)]);
         assert!(samples.results.lock().recent(at(111) + RECENT_PERIOD).is_empty());
+    }
+
+    #[test]
+    fn the_delay_of_a_request_is_not_travel_time() {
+        let mut samples = Samples::new(Arc::default());
+        let id = start(&mut samples, &[NEAR], &[NEAR]);
+        samples.record_request(id, NEAR, at(16));
+        // 2 ms each way, and the write had arrived 15 ms before the request did.
+        samples.confirm(id, NEAR, &report(0, 15, 10), at(20));
+        assert_eq!(results(&samples), [ms(3)]);
     }
 
     #[test]
