@@ -101,8 +101,8 @@ impl Completion {
 /// `push_lossy` drops further messages, because pub/sub does not guarantee delivery.
 const BROADCAST_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// An answer up to this length can be encoded and sent in less time than it takes to wake a thread.
-const SHORT_ANSWER_BYTES_MAX: usize = 4096;
+/// An answer or message up to this length can be encoded and sent in less time than it takes to wake a thread.
+const SHORT_BYTES_MAX: usize = 4096;
 
 /// The completion queue of one event loop.
 pub(super) struct Completions {
@@ -144,7 +144,7 @@ impl Completions {
         self.queue.lock().push(completion);
     }
 
-    /// Queues messages for subscribers, or drops them if too many are queued already.
+    /// Queues messages for subscribers, or drops them if too many are queued already. The caller wakes the event loop.
     pub(super) fn push_lossy(&self, completion: Completion) {
         let bytes = completion.broadcast_bytes();
         if self.broadcast_bytes.load(Ordering::Relaxed) + bytes > BROADCAST_BYTES_MAX {
@@ -153,7 +153,8 @@ impl Completions {
             );
             return;
         }
-        self.push_lossless(completion);
+        self.broadcast_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.push_without_wake(completion);
     }
 
     /// Queues a completion, and counts its messages for subscribers without ever dropping them. The caller must bound
@@ -196,25 +197,30 @@ impl Completions {
         self.has_synced.load(Ordering::SeqCst) || changed.wait_timeout(timeout).is_some()
     }
 
-    /// Takes the queue's content if it is exactly one short answer. The caller then sends that reply itself, instead of
-    /// waking the event loop.
-    pub(super) fn take_single_short_answer(&self) -> Option<(Token, Outcome)> {
+    /// Takes the queue's content if it is exactly one short answer or, with `takes_messages`, one short broadcast. The
+    /// caller then sends that itself, instead of waking the event loop.
+    pub(super) fn take_single_short(
+        &self,
+        takes_messages: impl Fn() -> bool,
+    ) -> Option<Completion> {
         let mut queue = self.queue.lock();
-        let [Completion::Outcome(_, Outcome { answer: Ok(answer), effects: None, .. })] =
-            &queue[..]
-        else {
-            return None;
-        };
-        let is_short = match answer {
-            Answer::Bulk(bytes) => bytes.len() <= SHORT_ANSWER_BYTES_MAX,
-            _ => {
-                matches!(answer, Answer::Ok | Answer::Nil | Answer::Integer(_) | Answer::Double(_))
+        let [completion] = &queue[..] else { return None };
+        let broadcast_bytes = completion.broadcast_bytes();
+        let is_short = match completion {
+            Completion::Outcome(_, Outcome { answer: Ok(answer), effects: None, .. }) => {
+                match answer {
+                    Answer::Bulk(bytes) => bytes.len() <= SHORT_BYTES_MAX,
+                    _ => matches!(
+                        answer,
+                        Answer::Ok | Answer::Nil | Answer::Integer(_) | Answer::Double(_)
+                    ),
+                }
             }
+            _ => (1..=SHORT_BYTES_MAX).contains(&broadcast_bytes) && takes_messages(),
         };
-        match queue.pop_if(|_| is_short)? {
-            Completion::Outcome(token, reply) => Some((token, reply)),
-            _ => None,
-        }
+        let completion = queue.pop_if(|_| is_short)?;
+        self.broadcast_bytes.fetch_sub(broadcast_bytes, Ordering::Relaxed);
+        Some(completion)
     }
 
     /// Wakes the event loop if it is parked.
@@ -334,7 +340,7 @@ mod tests {
     fn another_thread_may_take_only_a_single_short_answer() {
         let poll = Poll::new().unwrap();
         let completions = Completions::new(poll.registry(), Source(0)).unwrap();
-        let long = Answer::Bulk(vec![0; SHORT_ANSWER_BYTES_MAX + 1]);
+        let long = Answer::Bulk(vec![0; SHORT_BYTES_MAX + 1]);
         for (answers, remaining) in
             [(vec![Answer::Ok], 0), (vec![long], 1), (vec![Answer::Ok; 2], 2)]
         {
@@ -342,7 +348,7 @@ mod tests {
                 completions
                     .push_without_wake(Completion::Outcome(Token(0), Outcome::answered(answer)));
             }
-            assert_eq!(completions.take_single_short_answer().is_some(), remaining == 0);
+            assert_eq!(completions.take_single_short(|| true).is_some(), remaining == 0);
             let mut taken = Vec::new();
             completions.drain_into(&mut taken);
             assert_eq!(taken.len(), remaining);

@@ -115,6 +115,8 @@ pub(super) struct Connection {
     is_readable: bool,
     /// Whether the client has closed its side, or the socket has failed.
     has_hung_up: bool,
+    /// Whether the socket did not take all bytes of the last send.
+    pub(super) is_write_blocked: bool,
     /// Whether the connection is in the event loop's ready queue.
     pub(super) is_in_ready_queue: bool,
     /// The deadline of the current state. When it passes, a held request is retried; in any other state the connection
@@ -161,6 +163,7 @@ impl Connection {
             // Start as readable, in case requests arrived before the socket was registered.
             is_readable: true,
             has_hung_up: false,
+            is_write_blocked: false,
             is_in_ready_queue: false,
             deadline: None,
             timer_at: None,
@@ -298,11 +301,17 @@ impl Connection {
     }
 
     /// Fills in a deferred reply with the shard's outcome.
-    pub(super) fn on_outcome(&mut self, shared: &Shared, token: Token, outcome: Outcome) {
+    pub(super) fn on_outcome(
+        &mut self,
+        shared: &Shared,
+        token: Token,
+        outcome: Outcome,
+        reply_buffers: &mut Vec<Vec<u8>>,
+    ) {
         self.session.writes.record(&outcome);
         // If the request failed because of the cluster's state, add the node's diagnosis to the error.
         let outcome = shared.node().redis().explain(outcome);
-        let reply = self.outgoing.fill_deferred(token, outcome);
+        let reply = self.outgoing.fill_deferred(token, outcome, reply_buffers);
         self.session.reply_window.record(reply.len());
         self.session.recorder.record_deferred(shared, &self.handle, token, reply);
     }
@@ -464,17 +473,17 @@ impl Connection {
         if self.handle.is_closing() {
             return NextAction::Drop;
         }
-        let barrier_count_before = self.outgoing.barrier_count();
-        self.outgoing.release(durable_position);
+        let ended_barriers = self.outgoing.release(durable_position);
         // Some clients resend a whole pipeline if its first reply is an error like `-LOADING`. `guard_retries` prevents
         // that if the pipeline has written or published (see `retry`). `|` does not short-circuit, so both flags are
         // cleared.
         let has_effect =
             self.session.writes.take_has_effect() | std::mem::take(&mut self.has_published);
         self.outgoing.guard_retries(has_effect, self.pipeline_remainder());
-        let released_barrier_count = barrier_count_before - self.outgoing.barrier_count();
-        self.stopwatch.advance(released_barrier_count, &shared.node().redis().latency);
-        match self.send() {
+        self.stopwatch.advance(ended_barriers, &shared.node().redis().latency);
+        let sent = self.send();
+        self.is_write_blocked = matches!(sent, Ok(Sent::Part { .. }));
+        match sent {
             Ok(Sent::All) => {}
             Ok(Sent::Part { made_progress: progress }) => {
                 return NextAction::WriteBlocked(progress);

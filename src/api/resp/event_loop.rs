@@ -43,6 +43,7 @@ use super::interrupt::Interruptions;
 use super::loading::RETRY_INTERVAL;
 use super::session::Wait;
 use super::shared::Shared;
+use crate::net::{Cork, pressure};
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::requests::batch::Batch;
 use crate::server::requests::locks::{EventThread, OwnReplicas};
@@ -300,6 +301,7 @@ impl EventLoop {
             &self.shared,
             token,
             outcome,
+            &mut self.reply_buffers,
         );
         Some(connection_id.index)
     }
@@ -338,7 +340,10 @@ impl EventLoop {
                 PollToken(index) => {
                     let has_hung_up = event.is_read_closed() || event.is_error();
                     self.on_socket_event(index, event.is_readable(), has_hung_up);
-                    if event.is_writable() {
+                    // Nearly every event also says that the socket is writable, which matters only after a full one.
+                    let is_blocked = connection_at(&mut self.connections, index)
+                        .is_some_and(|it| it.is_write_blocked);
+                    if event.is_writable() && is_blocked || has_hung_up {
                         self.advance(index);
                     }
                 }
@@ -421,11 +426,12 @@ impl EventLoop {
         // on this loop then sends a command. The subscriber must get the message before the reply to that command.
         shared.thread.completions.take_broadcasts().into_iter().for_each(|it| self.deliver(it));
         let replicas = OwnReplicas::new(shared.node().requests());
-        let sync_position = self.execute_batch(&replicas, &tick_indexes, &has_requests);
+        let (sync_position, cork) = self.execute_batch(&replicas, &tick_indexes, &has_requests);
         for index in failed_indexes {
             self.drop_connection(index);
         }
         self.send_replies(&tick_indexes, sync_position, tick_began_at);
+        drop(cork);
         tick_indexes.clear();
         self.tick_indexes = tick_indexes;
 
@@ -460,12 +466,15 @@ impl EventLoop {
 
     /// Executes the connections' requests in one batch, and sends the messages for subscribers and monitors. Returns
     /// the journal position, if any, that must be durable before the replies are sent.
+    ///
+    /// A thread that is not busy transmits the batch's pushes itself, which takes longer than a reply. So it also
+    /// returns a cork, which holds them back until the caller has sent the replies.
     fn execute_batch(
         &mut self,
         replicas: &OwnReplicas<'_>,
         tick_indexes: &[usize],
         has_requests: &[bool],
-    ) -> Option<Position> {
+    ) -> (Option<Position>, Option<Cork>) {
         let shared = &self.shared;
         let mut has_published = false;
         let mut batch = Batch::new(replicas, Some(&self.event_thread));
@@ -486,6 +495,7 @@ impl EventLoop {
             }
             batch.unlock_if_slow();
         }
+        let cork = (!pressure::is_busy()).then(Cork::new);
         let sync_position = batch.finish();
         // Only one event loop at a time runs commands on keys that have blocked clients. Let the next one do so.
         shared.blocked_clients.end_batch(shared.loop_index);
@@ -493,7 +503,7 @@ impl EventLoop {
             shared.send_published();
         }
         shared.monitors.send(&shared.threads);
-        sync_position
+        (sync_position, cork)
     }
 
     /// Sends each connection's replies, or delays them until the journal is durable up to `sync_position`.

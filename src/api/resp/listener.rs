@@ -7,6 +7,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::Waker;
 use std::thread;
 use std::time::Instant;
 
@@ -24,9 +25,10 @@ use super::parse::BULK_BYTES_MAX;
 use super::pubsub::Subscriptions;
 use super::rate::Rate;
 use super::settings::Settings;
-use super::threads::Threads;
+use super::threads::{Thread, Threads};
 use super::tls::Tls;
 use super::waiting::BlockedClients;
+use crate::net::Cork;
 use crate::protocol::message::Published;
 use crate::server::{Listener, Node};
 use crate::system::ExtraFiles;
@@ -167,13 +169,18 @@ fn create_loop_states(
     let outbox = Arc::<Outbox>::default();
     let (slowlog, monitors, thresholds) = Default::default();
     let read_buffers = Buffers::new();
-    let node_events = forward_node_events(node, threads, &subscriptions, &notify);
+    let shared_loop =
+        |thread: &Arc<Thread>| Arc::new(SharedEventLoop::new(Arc::clone(&thread.completions)));
+    let shared_loops = Vec::from_iter(threads.all().iter().map(shared_loop));
+    let serving_loops = shared_loops.iter().rev().take(threads.serving().len());
+    let wakers = serving_loops.map(|it| Arc::clone(it).into()).collect();
+    let node_events = forward_node_events(node, threads, wakers, &subscriptions, &notify);
     let blocked_clients = BlockedClients::new(node.clone(), Arc::clone(threads));
     let rate = Arc::new(Rate::new(Instant::now()));
     let clients_max = Arc::new(settings.clients_max.into());
-    let loops = threads.all().iter().enumerate().map(|(loop_index, thread)| {
+    let loops = shared_loops.into_iter().enumerate().map(|(loop_index, shared_loop)| {
+        let thread = &threads.all()[loop_index];
         let queue = Arc::clone(&thread.completions);
-        let shared_loop = Arc::new(SharedEventLoop::new(Arc::clone(&thread.completions)));
         let loop_outbox = Arc::clone(&outbox);
         // Runs on the thread that delivers an outcome, and only queues it. That thread then wakes `shared_loop`, which
         // sends a single short reply by itself or wakes the loop's thread.
@@ -215,22 +222,28 @@ fn create_loop_states(
 }
 
 /// Subscribes to the node's pub/sub messages and key changes, and forwards them to the event loops unless they
-/// certainly have no subscriber. Dropping the result unsubscribes.
+/// certainly have no subscriber. `wakers` are the serving loops' [`SharedEventLoop`]s. Dropping the result
+/// unsubscribes.
 fn forward_node_events(
     node: &Node,
     threads: &Arc<Threads>,
+    wakers: Arc<[Waker]>,
     subscriptions: &Arc<Subscriptions>,
     notify: &Arc<NotifyFlags>,
 ) -> Arc<Listener> {
-    let (subscriptions, notify) = (Arc::clone(subscriptions), Arc::clone(notify));
-    let (message_threads, change_threads) = (Arc::clone(threads), Arc::clone(threads));
+    let (threads, subscriptions, notify) =
+        (Arc::clone(threads), Arc::clone(subscriptions), Arc::clone(notify));
     let is_wanted = move |message: &Published| subscriptions.may_have_subscribers(&message.channel);
-    let is_event_wanted = is_wanted.clone();
+    let send = move |completion: &dyn Fn() -> Completion| {
+        threads.queue_lossy(completion);
+        wakers.iter().for_each(Cork::defer_wake);
+    };
+    let (is_event_wanted, send_changes) = (is_wanted.clone(), send.clone());
     node.listen(
         move |messages| {
             if messages.iter().any(&is_wanted) {
                 let messages = Arc::from(messages);
-                message_threads.broadcast_lossy(|| Completion::Published(Arc::clone(&messages)));
+                send(&|| Completion::Published(Arc::clone(&messages)));
             }
         },
         move |changes| {
@@ -240,9 +253,7 @@ fn forward_node_events(
                 .any(|it| is_event_wanted(&it))
             {
                 let changes = Arc::new(changes);
-                change_threads.broadcast_lossy(|| {
-                    Completion::KeysChanged(Arc::clone(&changes), notify.snapshot())
-                });
+                send_changes(&|| Completion::KeysChanged(Arc::clone(&changes), notify.snapshot()));
             }
         },
     )

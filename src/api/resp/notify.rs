@@ -76,14 +76,16 @@ impl NotifyFlags {
         let is_class_enabled = class_bit(change.class).is_some_and(|bit| flags & (1 << bit) != 0);
         let (database, key) = Database::split(key);
         let event = change.name.as_bytes();
-        let message = |flag: u16, prefix: &str, channel: &[u8], message: &[u8]| {
+        let mut digits = itoa::Buffer::new();
+        let database = digits.format(database.index()).as_bytes();
+        let message = |flag: u16, prefix: &[u8], channel: &[u8], message: &[u8]| {
             (is_class_enabled && flags & flag != 0).then(|| Published {
-                channel: [format!("__{prefix}@{database}__:").as_bytes(), channel].concat().into(),
+                channel: [prefix, database, b"__:", channel].concat().into(),
                 message: message.into(),
             })
         };
-        let keyspace = message(KEYSPACE, "keyspace", key, event);
-        let keyevent = message(KEYEVENT, "keyevent", event, key);
+        let keyspace = message(KEYSPACE, b"__keyspace@", key, event);
+        let keyevent = message(KEYEVENT, b"__keyevent@", event, key);
         keyspace.into_iter().chain(keyevent)
     }
 }

@@ -51,6 +51,8 @@ pub(super) struct Outgoing {
     unreleased: Replies,
     copied_bytes: usize,
     barriers: VecDeque<ReplyBarrier>,
+    /// How many barriers `fill_deferred` has removed since the last `release`.
+    answered_count: usize,
     retry_guard: RetryGuard,
 }
 
@@ -97,24 +99,44 @@ impl Outgoing {
     }
 
     /// Fills in a deferred reply with its outcome. Returns the encoded reply, or nothing if no reply awaits this token.
-    pub(super) fn fill_deferred(&mut self, token: Token, outcome: Outcome) -> &[u8] {
-        let awaits_token = |barrier: &&mut ReplyBarrier| match &barrier.state {
+    /// `buffers` is the pool of buffers.
+    pub(super) fn fill_deferred(
+        &mut self,
+        token: Token,
+        outcome: Outcome,
+        buffers: &mut Vec<Vec<u8>>,
+    ) -> &[u8] {
+        let awaits_token = |barrier: &mut ReplyBarrier| match &barrier.state {
             BarrierState::AwaitingOutcome(deferred) => deferred.token == token,
             _ => false,
         };
-        let Some(barrier) = self.barriers.iter_mut().find(awaits_token) else { return &[] };
-        let previous = std::mem::replace(&mut barrier.state, BarrierState::Answered(Vec::new()));
-        let BarrierState::AwaitingOutcome(deferred) = previous else { return &[] };
-        barrier.state = BarrierState::Answered(deferred.encode(outcome));
-        match &barrier.state {
-            BarrierState::Answered(reply) => reply,
+        // Outcomes mostly arrive in the order of their requests. Such a reply is released at once, without a copy.
+        if let Some(ReplyBarrier { offset, state: BarrierState::AwaitingOutcome(deferred) }) =
+            self.barriers.pop_front_if(awaits_token)
+        {
+            if self.released.capacity() == 0 {
+                self.released = buffers.pop().unwrap_or_default();
+            }
+            self.answered_count += 1;
+            self.release_up_to(offset);
+            return deferred.encode(outcome, &mut self.released);
+        }
+        let Some(index) = self.barriers.iter_mut().position(awaits_token) else { return &[] };
+        let state = &mut self.barriers[index].state;
+        match (std::mem::replace(state, BarrierState::Answered(Vec::new())), state) {
+            (BarrierState::AwaitingOutcome(deferred), BarrierState::Answered(reply)) => {
+                deferred.encode(outcome, reply)
+            }
             _ => &[],
         }
     }
 
     /// Releases the replies before the first barrier that still waits, given that the journal is durable up to
     /// `durable_position`.
-    pub(super) fn release(&mut self, durable_position: Position) {
+    ///
+    /// Returns how many barriers have ended since the last call.
+    pub(super) fn release(&mut self, durable_position: Position) -> usize {
+        let barrier_count = self.barriers.len() + std::mem::take(&mut self.answered_count);
         while let Some(barrier) = self.barriers.front_mut() {
             let reply = match &mut barrier.state {
                 BarrierState::AwaitingSync(position) if *position <= durable_position => Vec::new(),
@@ -142,6 +164,7 @@ impl Outgoing {
                 self.copied_bytes = 0;
             }
         }
+        barrier_count - self.barriers.len()
     }
 
     /// Copies the unreleased bytes before offset `end` to `released`.
@@ -309,15 +332,15 @@ mod tests {
         outgoing.add_sync_barrier(cursor, Position(7));
         assert_eq!(awaited, [Token(1), Token(2)]);
         assert_eq!(release_and_send(&mut outgoing, 6), "+a\r\n");
-        outgoing.fill_deferred(Token(2), count_outcome(0));
+        outgoing.fill_deferred(Token(2), count_outcome(0), &mut Vec::new());
         assert_eq!(release_and_send(&mut outgoing, 6), "");
         assert_eq!(release_and_send(&mut outgoing, 7), "+b\r\n");
         outgoing.replies(&mut buffers).simple("d");
         outgoing.add_deferred_barriers(|_| panic!("nothing more is awaited"));
         assert_eq!(outgoing.deferred_tokens().collect::<Vec<_>>(), [Token(1)]);
-        outgoing.fill_deferred(Token(9), count_outcome(0));
+        outgoing.fill_deferred(Token(9), count_outcome(0), &mut Vec::new());
         assert_eq!(release_and_send(&mut outgoing, 7), "");
-        outgoing.fill_deferred(Token(1), count_outcome(1));
+        outgoing.fill_deferred(Token(1), count_outcome(1), &mut Vec::new());
         assert!(!outgoing.is_empty());
         assert_eq!(release_and_send(&mut outgoing, 7), ":1\r\n:0\r\n+c\r\n+d\r\n");
         assert!(outgoing.is_empty());

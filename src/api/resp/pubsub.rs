@@ -197,6 +197,15 @@ impl Table {
 }
 
 impl Subscriptions {
+    /// Whether there are so few subscriptions, about 16, and their patterns are so short, that a message reaches them
+    /// all in a short time. Never blocks.
+    pub(super) fn are_few(&self) -> bool {
+        self.0.try_lock().is_some_and(|table| {
+            table.bytes <= 20 * SUBSCRIPTION_BYTES
+                && table.patterns.keys().all(|pattern| pattern.len() <= 64)
+        })
+    }
+
     /// Returns `false` only if a channel certainly has no subscriber. It neither blocks nor matches patterns, so any
     /// thread may call it. Instead it returns `true` if the table is locked, or if there is any pattern subscription
     /// and the channel is not a shard channel.

@@ -7,6 +7,7 @@
 //! `EXEC`.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Instant;
 
 use super::clients::ClientHandle;
@@ -15,11 +16,12 @@ use super::monitor;
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::shared::Shared;
-use super::slowlog::Excerpt;
+use super::slowlog::write_excerpt;
 use crate::protocol::wire::outcome::Token;
 
 /// An idle connection keeps room for this many deferred or queued commands.
 const IDLE_CAPACITY_MAX: usize = 16;
+const IDLE_EXCERPT_BYTES_MAX: usize = IDLE_CAPACITY_MAX * 256;
 
 /// How a request was handled.
 #[derive(Clone, Copy)]
@@ -38,8 +40,8 @@ struct DeferredCommand {
     command: &'static Command,
     argument_count: usize,
     began_at: Instant,
-    /// `None` while the slow log is off.
-    excerpt: Option<Excerpt>,
+    /// The command's part of `Recorder::excerpts`, which is empty while the slow log is off.
+    excerpt: Range<usize>,
 }
 
 /// One connection's commands that are not reported yet.
@@ -48,19 +50,27 @@ pub(super) struct Recorder {
     /// When the current command began.
     command_began_at: Instant,
     deferred: VecDeque<DeferredCommand>,
+    /// What the slow log would show of the deferred commands.
+    excerpts: Vec<u8>,
     /// The open transaction's commands, with their text for monitors.
     queued: Vec<(&'static Command, Option<String>)>,
 }
 
 impl Recorder {
     pub(super) fn new() -> Self {
-        Self { command_began_at: Instant::now(), deferred: VecDeque::new(), queued: Vec::new() }
+        Self {
+            command_began_at: Instant::now(),
+            deferred: VecDeque::new(),
+            excerpts: Vec::new(),
+            queued: Vec::new(),
+        }
     }
 
     /// Starts the clock for a tick. A connection executes again only after all its deferred replies have arrived, so no
     /// deferred command is lost here.
     pub(super) fn begin_tick(&mut self) {
         self.deferred.clear();
+        self.excerpts.clear();
         self.command_began_at = Instant::now();
     }
 
@@ -107,8 +117,11 @@ impl Recorder {
             shared.monitors.add_line(client, &monitor_line);
         }
         if let Some(token) = replies.deferred_token(deferred_index) {
-            let is_slowlog_on = shared.slowlog.threshold_micros() >= 0;
-            let excerpt = is_slowlog_on.then(|| Excerpt::of(command, arguments));
+            let start = self.excerpts.len();
+            if shared.slowlog.threshold_micros() >= 0 {
+                write_excerpt(command, arguments, &mut self.excerpts);
+            }
+            let excerpt = start..self.excerpts.len();
             return self.deferred.push_back(DeferredCommand {
                 token,
                 command,
@@ -120,7 +133,9 @@ impl Recorder {
         let took = self.command_began_at.saturating_duration_since(began_at);
         shared.thread.stats.count_call(command, arguments.len(), took, reply);
         if shared.slowlog.is_slow(took) {
-            shared.slowlog.add(client, took, Excerpt::of(command, arguments));
+            let mut excerpt = Vec::new();
+            write_excerpt(command, arguments, &mut excerpt);
+            shared.slowlog.add(client, took, excerpt);
         }
     }
 
@@ -136,11 +151,13 @@ impl Recorder {
         let Some(deferred) = position.and_then(|index| self.deferred.remove(index)) else { return };
         let took = deferred.began_at.elapsed();
         shared.thread.stats.count_call(deferred.command, deferred.argument_count, took, reply);
-        if let Some(excerpt) = deferred.excerpt.filter(|_| shared.slowlog.is_slow(took)) {
-            shared.slowlog.add(client, took, excerpt);
+        if shared.slowlog.is_slow(took) && !deferred.excerpt.is_empty() {
+            shared.slowlog.add(client, took, self.excerpts[deferred.excerpt].to_vec());
         }
         if self.deferred.is_empty() {
             self.deferred.shrink_to(IDLE_CAPACITY_MAX);
+            self.excerpts.clear();
+            self.excerpts.shrink_to(IDLE_EXCERPT_BYTES_MAX);
         }
     }
 

@@ -52,12 +52,17 @@ pub(super) struct DeferredReply {
 }
 
 impl DeferredReply {
-    /// Encodes the reply. The result is empty if the reply is suppressed.
-    pub(super) fn encode(self, outcome: Outcome) -> Vec<u8> {
-        let mut replies = Replies::new(Vec::new(), self.protocol);
+    /// Encodes the reply at the end of `buffer`, unless it is suppressed. Returns the added bytes.
+    pub(super) fn encode(self, outcome: Outcome, buffer: &mut Vec<u8>) -> &[u8] {
+        let (start, bytes) = (buffer.len(), std::mem::take(buffer));
+        let mut replies = Replies { bytes, protocol: self.protocol, deferred: Vec::new() };
         // Run the callback even for a suppressed reply, because it may have side effects.
         (self.encode)(outcome, &mut replies);
-        if self.is_suppressed { Vec::new() } else { replies.into_buffer() }
+        *buffer = replies.bytes;
+        if self.is_suppressed {
+            buffer.truncate(start);
+        }
+        buffer.get(start..).unwrap_or_default()
     }
 }
 

@@ -5,8 +5,6 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use smallvec::SmallVec;
-
 use super::clients::ClientHandle;
 use super::command::{Command, Refusal};
 use super::parse::{Arguments, integer};
@@ -24,48 +22,39 @@ const ENTRIES_MAX: usize = 10_000;
 /// How many entries `SLOWLOG GET` returns without a count.
 const SHOWN_DEFAULT: usize = 10;
 
-/// The shortened arguments of a command, each preceded by one byte with its length. A typical command fits inline, and
-/// needs no allocation.
-#[derive(Debug, Default)]
-pub(super) struct Excerpt(SmallVec<[u8; 192]>);
-
-impl Excerpt {
-    pub(super) fn of(command: &Command, arguments: Arguments<'_>) -> Self {
-        let mut excerpt = Self::default();
-        let count = arguments.len();
-        // If arguments are left out, the last of the `ARGUMENTS_MAX` is a note that says how many.
-        let shown = if count > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { count };
-        for argument in redacted(command, arguments).take(shown) {
-            match argument.split_at_checked(ARGUMENT_BYTES_MAX) {
-                Some((head, rest)) if !rest.is_empty() => {
-                    let mut digits = itoa::Buffer::new();
-                    let omitted_bytes = digits.format(rest.len()).as_bytes();
-                    excerpt.push(&[head, b"... (", omitted_bytes, b" more bytes)"]);
-                }
-                _ => excerpt.push(&[argument]),
+/// Appends the *excerpt* of a command to `excerpt`: its shortened arguments, each preceded by one byte with its length.
+#[inline]
+pub(super) fn write_excerpt(command: &Command, arguments: Arguments<'_>, excerpt: &mut Vec<u8>) {
+    let mut push = |text: &[u8], note: &[u8]| {
+        excerpt.push((text.len() + note.len()) as u8);
+        excerpt.extend_from_slice(text);
+        excerpt.extend_from_slice(note);
+    };
+    let count = arguments.len();
+    // If arguments are left out, the last of the `ARGUMENTS_MAX` is a note that says how many.
+    let shown = if count > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { count };
+    for argument in redacted(command, arguments).take(shown) {
+        match argument.split_at_checked(ARGUMENT_BYTES_MAX) {
+            Some((head, rest)) if !rest.is_empty() => {
+                let mut digits = itoa::Buffer::new();
+                push(
+                    head,
+                    ["... (", digits.format(rest.len()), " more bytes)"].concat().as_bytes(),
+                );
             }
+            _ => push(argument, &[]),
         }
-        if shown < count {
-            excerpt.push(&[format!("... ({} more arguments)", count - shown).as_bytes()]);
-        }
-        excerpt
     }
+    if shown < count {
+        push(&[], format!("... ({} more arguments)", count - shown).as_bytes());
+    }
+}
 
-    /// Adds one argument, the concatenation of `parts`. It must be shorter than 256 bytes.
-    fn push(&mut self, parts: &[&[u8]]) {
-        self.0.push(parts.iter().map(|part| part.len()).sum::<usize>() as u8);
-        parts.iter().for_each(|part| self.0.extend_from_slice(part));
-    }
-
-    fn arguments(&self) -> impl Iterator<Item = &[u8]> {
-        let mut rest = self.0.as_slice();
-        std::iter::from_fn(move || {
-            let (length, tail) = rest.split_first()?;
-            let (argument, tail) = tail.split_at_checked(usize::from(*length))?;
-            rest = tail;
-            Some(argument)
-        })
-    }
+fn arguments_of(mut excerpt: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let length = excerpt.split_off_first()?;
+        excerpt.split_off(..usize::from(*length))
+    })
 }
 
 #[derive(Debug)]
@@ -73,7 +62,7 @@ struct Entry {
     id: usize,
     unix_seconds: u64,
     took: Duration,
-    excerpt: Excerpt,
+    excerpt: Vec<u8>,
     address: SocketAddr,
     client_name: String,
 }
@@ -127,7 +116,7 @@ impl SlowLog {
     }
 
     #[cold]
-    pub(super) fn add(&self, client: &ClientHandle, took: Duration, excerpt: Excerpt) {
+    pub(super) fn add(&self, client: &ClientHandle, took: Duration, excerpt: Vec<u8>) {
         let unix_seconds =
             SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
@@ -161,8 +150,8 @@ impl SlowLog {
             replies.count(entry.id);
             replies.integer(entry.unix_seconds.cast_signed());
             replies.integer(i64::try_from(entry.took.as_micros()).unwrap_or(i64::MAX));
-            replies.array(entry.excerpt.arguments().count());
-            entry.excerpt.arguments().for_each(|argument| replies.bulk(argument));
+            replies.array(arguments_of(&entry.excerpt).count());
+            arguments_of(&entry.excerpt).for_each(|argument| replies.bulk(argument));
             replies.bulk(entry.address.to_string());
             replies.bulk(&entry.client_name);
         }

@@ -90,10 +90,16 @@ impl Threads {
         self.serving().iter().for_each(|it| it.completions.push_lossless(completion()));
     }
 
-    /// Like `broadcast`, but a loop that is far behind drops the messages.
-    pub(super) fn broadcast_lossy(&self, completion: impl Fn() -> Completion) {
+    /// Like `broadcast`, but a loop that is far behind drops the messages. The caller wakes the loops.
+    pub(super) fn queue_lossy(&self, completion: impl Fn() -> Completion) {
         let _order = self.broadcast_order.lock();
         self.serving().iter().for_each(|it| it.completions.push_lossy(completion()));
+    }
+
+    /// Like `queue_lossy`, and wakes the loops.
+    pub(super) fn broadcast_lossy(&self, completion: impl Fn() -> Completion) {
+        self.queue_lossy(completion);
+        self.serving().iter().for_each(|it| it.completions.unpark());
     }
 
     /// Whether publishers should be throttled, because a loop has many undelivered messages.

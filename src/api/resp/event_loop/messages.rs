@@ -6,7 +6,18 @@ use crate::api::resp::pubsub;
 use crate::api::resp::reply::Replies;
 use crate::protocol::message::Published;
 
+/// Room for what the encoding of a message adds to its channel and text, apart from a pattern.
+const FRAMING_BYTES: usize = 80;
+
 impl EventLoop {
+    /// Like `deliver`, but also sends the messages.
+    pub(super) fn deliver_now(&mut self, messages: Completion) {
+        self.deliver(messages);
+        while let Some(index) = self.message_receivers.pop_first() {
+            self.advance(index);
+        }
+    }
+
     /// Adds messages to the replies of their receivers, without sending them.
     pub(super) fn deliver(&mut self, messages: Completion) {
         match messages {
@@ -48,7 +59,10 @@ impl EventLoop {
                     bytes.protocol() == protocol && *last_pattern == pattern
                 });
                 let (_, bytes) = last_encoded.insert(reusable.unwrap_or_else(|| {
-                    let mut bytes = Replies::new(Vec::new(), protocol);
+                    let mut bytes = Replies::new(
+                        Vec::with_capacity(channel.len() + message.len() + FRAMING_BYTES),
+                        protocol,
+                    );
                     pubsub::write_message(pattern.as_deref(), channel, message, &mut bytes);
                     (pattern, bytes)
                 }));

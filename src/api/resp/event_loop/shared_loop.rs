@@ -3,7 +3,8 @@
 //!
 //! Waking the listener thread takes longer than sending a reply. A thread that delivers a single short answer from the
 //! shard therefore sends it to the client itself. Several answers are left to the listener thread, because the
-//! delivering thread must move on to the next log slot.
+//! delivering thread must move on to the next log slot. A single short batch of keyspace notifications or of a
+//! peer's pub/sub messages is also sent directly, while there are few subscribers.
 //!
 //! Invariants:
 //! - A thread that replies directly never waits for the event loop's mutex, executes no request, and does not lock the
@@ -18,8 +19,9 @@ use std::task::Wake;
 use mio::{Events, Poll};
 
 use super::EventLoop;
-use crate::api::resp::completions::Completions;
+use crate::api::resp::completions::{Completion, Completions};
 use crate::lock::Mutex;
+use crate::net::pressure;
 
 /// The maximum number of events that one poll returns.
 const EVENTS_MAX: usize = 256;
@@ -42,7 +44,7 @@ impl SharedEventLoop {
         loop {
             let timeout = event_loop.prepare_to_park();
             *self.event_loop.lock() = Some(event_loop);
-            let polled = poll.poll(&mut events, timeout);
+            let polled = pressure::measure(|| poll.poll(&mut events, timeout));
             event_loop = self
                 .event_loop
                 .lock()
@@ -60,16 +62,19 @@ impl SharedEventLoop {
         }
     }
 
-    /// Sends a reply from the calling thread, if a single short answer is all that is queued. Returns whether the
-    /// listener thread may stay parked.
+    /// Sends a reply from the calling thread, if a single short answer or message is all that is queued. Returns
+    /// whether the listener thread may stay parked.
     fn try_reply_directly(&self) -> bool {
         let mut guard = self.event_loop.try_lock();
         let Some(Some(event_loop)) = guard.as_deref_mut() else { return false };
-        let Some((token, reply)) = self.completions.take_single_short_answer() else {
-            return false;
-        };
-        let timer_count = event_loop.timers.len();
-        event_loop.on_outcome(token, reply);
+        let (timer_count, subscriptions) =
+            (event_loop.timers.len(), &event_loop.shared.subscriptions);
+        let takes_messages = || subscriptions.are_few() && !event_loop.shared.monitors.is_active();
+        match self.completions.take_single_short(takes_messages) {
+            Some(Completion::Outcome(token, outcome)) => event_loop.on_outcome(token, outcome),
+            Some(messages) => event_loop.deliver_now(messages),
+            None => return false,
+        }
         // The listener thread must wake up if the reply has made a connection ready or set a timer, or during a
         // shutdown.
         event_loop.ready_queue.is_empty()
