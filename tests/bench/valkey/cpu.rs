@@ -5,6 +5,7 @@ use std::{fs, thread};
 
 use crate::Settings;
 use crate::cluster::{Cluster, SETTLING, System};
+use crate::common::bench::Server;
 use crate::common::{Client, Reply};
 use crate::load::SEED;
 use crate::table::Table;
@@ -49,24 +50,23 @@ fn write(cluster: &Cluster, writes: u32) {
 
 /// The nanoseconds that the nodes ran during `work` and how often they got a core, and how long it took.
 fn spent(cluster: &Cluster, work: impl FnOnce()) -> ([f64; 2], Duration) {
-    let threads = cluster
-        .servers
-        .iter()
-        .flat_map(|it| fs::read_dir(format!("/proc/{}/task", it.id())).unwrap());
+    let start = Instant::now();
+    let threads = spent_by_thread(&cluster.servers, work);
+    ([0, 1].map(|at| threads.iter().map(|it| it[at]).sum()), start.elapsed())
+}
+
+/// For each thread of the servers, the nanoseconds that it ran during `work` and how often it got a core.
+pub(crate) fn spent_by_thread(servers: &[Server], work: impl FnOnce()) -> Vec<[f64; 2]> {
+    let threads =
+        servers.iter().flat_map(|it| fs::read_dir(format!("/proc/{}/task", it.id())).unwrap());
     let files: Vec<_> = threads.map(|it| it.unwrap().path().join("schedstat")).collect();
-    let read = || -> Vec<_> { files.iter().map(|it| fs::read_to_string(it).ok()).collect() };
-    let (before, start) = (read(), Instant::now());
+    let read = |file| {
+        let fields: Vec<f64> =
+            fs::read_to_string(file).ok()?.split_whitespace().flat_map(str::parse).collect();
+        Some([*fields.first()?, *fields.get(2)?])
+    };
+    let before: Vec<_> = files.iter().map(read).collect();
     work();
-    let (took, after) = (start.elapsed(), read());
-    let field = |text: &Option<String>, at: usize| {
-        text.as_ref()?.split_whitespace().nth(at)?.parse::<f64>().ok()
-    };
-    let sum = |at| {
-        before
-            .iter()
-            .zip(&after)
-            .filter_map(|(old, new)| Some(field(new, at)? - field(old, at)?))
-            .sum()
-    };
-    ([0, 2].map(sum), took)
+    let pairs = before.into_iter().zip(&files).filter_map(|(old, file)| old.zip(read(file)));
+    pairs.map(|(old, new)| [new[0] - old[0], new[1] - old[1]]).collect()
 }

@@ -11,17 +11,21 @@
 //! | `pauses` | `runs` (3), `flushed` (500000 keys), `members` (1000000), `fields` (200000) |
 //! | `visibility` | `rounds` (7), `sizes` (5,20), `samples` (100 per slice), `methods` (notified,polled), `range` (100000) |
 //! | `cpu` | `rounds` (3), `sizes` (5,20), `writes` (600) |
+//! | `instructions` | none; it needs valgrind |
+//! | `builds` | `slices` (21), `setups` (eventual,strong,ttl,shards); it needs `beside` |
 //! | `large` | `keys` (1000000,10000000) |
 
 #![allow(clippy::print_stdout, reason = "a bench prints what it measures")]
 #![allow(clippy::unwrap_used, reason = "a bench that cannot go on stops")]
 
+mod builds;
 mod cluster;
 #[path = "../../common/mod.rs"]
 mod common;
 mod cpu;
 #[path = "../figures.rs"]
 mod figures;
+mod instructions;
 mod large;
 mod load;
 mod memory;
@@ -110,6 +114,8 @@ fn part(name: &str) -> fn(&Settings) {
         "visibility" => visibility::run,
         "large" => large::run,
         "cpu" => cpu::run,
+        "instructions" => instructions::run,
+        "builds" => builds::run,
         other => panic!("there is no part {other:?}"),
     }
 }
