@@ -1,4 +1,6 @@
-//! The instructions per request at a node alone, counted by callgrind. Unlike times, they hardly vary between runs.
+//! The instructions per request at a node alone, counted by callgrind.
+//!
+//! Rare work, such as growing a table, can add a tenth to one count. So each figure is the median of three.
 
 use std::process::Command;
 use std::time::Duration;
@@ -48,7 +50,7 @@ pub(crate) fn run(settings: &Settings) {
         }
     });
     println!(
-        "{REQUESTS} requests on 100,000 random keys, from 48 connections with pipelines of 16, after as many to warm up. \
+        "Medians of 3 times {REQUESTS} requests on 100,000 random keys, from 48 connections with pipelines of 16. \
          Strong mode has one voter. The slow log's threshold is raised, since callgrind makes every request slow.\n"
     );
     table.print();
@@ -84,16 +86,22 @@ fn count(binary: &str, mode: &str, commands: &[&str]) -> Vec<f64> {
     thread::sleep(START_UP);
     load(EVENTUAL[1], 50_000);
     control("--instr=on");
-    let count = |(command, dump): (&&str, usize)| {
-        load(command, REQUESTS);
+    let mut dump = 0;
+    let mut count = |command: &str| {
         control("--zero");
         load(command, REQUESTS);
         control("--dump");
+        dump += 1;
         let total = eventually("callgrind's dump", || {
             let text = fs::read_to_string(folder.path().join(format!("dump.{dump}"))).ok()?;
             text.lines().find_map(|line| line.strip_prefix("totals: ")?.parse::<f64>().ok())
         });
         total / REQUESTS as f64
     };
-    commands.iter().zip(1..).map(count).collect()
+    let median = |command: &&str| {
+        let mut counts = [(); 3].map(|()| count(command));
+        counts.sort_by(f64::total_cmp);
+        counts[1]
+    };
+    commands.iter().map(median).collect()
 }
