@@ -6,9 +6,9 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// An event loop is busy if it has waited less than this for its input. That is about the time in which a client on the
-/// same machine answers a reply with its next request.
-const IDLE_TIME_MIN: Duration = Duration::from_micros(50);
+/// An event loop is busy if it has waited less than this for its input. That is about what sending a push takes. With a
+/// shorter time, a client that writes in a loop would wait for the pushes of its earlier writes.
+const IDLE_TIME_MIN: Duration = Duration::from_micros(200);
 
 /// Any other thread is busy for this long after it has sent something. So sending takes a small part of its time.
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(1);
