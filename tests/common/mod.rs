@@ -17,6 +17,7 @@ pub(crate) mod fixtures;
 pub(crate) mod fleet;
 pub(crate) mod lan;
 pub(crate) mod needs;
+pub(crate) mod ports;
 pub(crate) mod random_commands;
 pub(crate) mod rerun;
 #[cfg(unix)]
@@ -25,13 +26,13 @@ pub(crate) mod servers;
 pub(crate) mod watch;
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+pub(crate) use ports::free_port;
 #[cfg(unix)]
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
@@ -74,21 +75,6 @@ pub(crate) fn await_output(process: u32) {
     };
     let threads = || fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
     eventually("the queued output", || (!threads().any(is_writing)).then_some(()));
-}
-
-/// A free port for a program that cannot choose one. It is below those that systems give to whoever connects, one of
-/// which could be taken before the program comes to listen.
-pub(crate) fn free_port() -> u16 {
-    static TRIED: AtomicU32 = AtomicU32::new(0);
-    // Others may look at the same time: each process begins elsewhere, far from those with similar ids.
-    let next = || {
-        let number = std::process::id()
-            .wrapping_mul(7919)
-            .wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed));
-        10_000 + (number % 20_000) as u16
-    };
-    let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-    std::iter::repeat_with(next).take(20_000).find(is_free).expect("a port is free")
 }
 
 /// The seed of a test's random choices, which it prints. It is fixed unless `QUORUMOR_TEST_SEED` names another.
