@@ -102,7 +102,7 @@ pub(super) fn tcp_holder_pid(port: u16) -> Option<u32> {
     port_holder("TCP", port).map(|it| it.pid)
 }
 
-/// Whether `process` is another Quorumor process, such as a node or `quorumor invite`.
+/// Whether `process` runs Quorumor, such as a node or `quorumor invite`.
 fn is_this_program(process: &Process) -> bool {
     let is_own_file = std::env::current_exe().is_ok_and(|it| it.as_os_str() == &*process.path);
     process.name.trim_end_matches(".exe") == "quorumor"

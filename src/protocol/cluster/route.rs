@@ -1,9 +1,9 @@
 //! Sends one shard's requests to a replica, and to another replica if the first declines or is lost.
 //!
-//! All clients of a node use the same replica of a shard: the node's own, or else the first serving one that has a
-//! link. Clients must still read their own writes when that choice changes, as after a move. The route therefore
-//! remembers the node's recent writes and lists them in its batches, and the new replica executes a batch only once it
-//! has them.
+//! All clients of a node use the same replica of a shard: the node's own, or else the best serving one that has a link
+//! (`usable_replicas`). Clients must still read their own writes when that choice changes, as after a move. The route
+//! therefore remembers the node's recent writes and lists them in its batches, and the new replica executes a batch
+//! only once it has them.
 //!
 //! A *call* is one encoded task, and calls are sent in batches. The calls of one client in a batch are a *run*. Order
 //! is kept within a batch; a caller that needs order between batches waits for the first to finish. The caller attaches

@@ -176,9 +176,11 @@ pub struct Call {
     #[serde(default)]
     pub(crate) author: Option<Author>,
     /// How long ago the client's node received the call. That node sets it when it sends the call again to another
-    /// voter, which may answer from its reply cache. From the age, that voter computes when the call was received. If
-    /// the first copy has set a TTL that began earlier, the TTL is too short, and the client gets `UNKNOWN`. Never in
-    /// the log. Level 29.
+    /// voter. Never in the log. Level 29.
+    ///
+    /// A TTL must not start before its request arrived, or a lock would expire while its holder relies on it. It can if
+    /// the first voter was paused with its clocks. With the age, the second voter detects that before it repeats the
+    /// cached reply, and answers `UNKNOWN` instead; see `strong::requests::leases`.
     #[serde(default)]
     pub(crate) age: Option<Duration>,
     /// Set when a voter returns the call unexecuted because it has no disk space for it. Never in the log. Level 29.
@@ -296,7 +298,8 @@ pub(crate) enum Entry<'a> {
         #[serde(borrow)]
         calls: Vec<CallRef<'a>>,
         /// How many rewinds the proposer had applied. If the log has applied another since, the times in the calls
-        /// would undo that rewind. Voters then use the log's time instead, or skip the entry if it has a `header`.
+        /// would undo that rewind, so voters use the log's time instead. The start of the TTLs in a `header` cannot be
+        /// corrected like that. Voters skip such an entry, and its proposer proposes the calls again.
         #[serde(default)]
         rewinds: u32,
         /// The proposer's term, the cutoffs that the entry raises, and the start of its TTLs. Level 28.

@@ -111,7 +111,8 @@ fn list_replica(replica: Arc<Replica>) -> impl Iterator<Item = (OrphanStatus, Ve
 }
 
 /// Discards all orphans if there are exactly `count`, so that none is lost that the operator has not seen. Returns
-/// whether it did.
+/// whether it did. If a shard's count changes meanwhile, that shard and the later ones keep their orphans, and the
+/// result is `false`.
 pub(crate) fn dismiss(replicas: &Replicas, count: usize) -> bool {
     let replicas = replicas.data();
     let counts: Vec<_> = replicas.iter().map(|it| it.lock().shard().orphans().count()).collect();

@@ -214,7 +214,7 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Undoes everything since a savepoint.
+    /// Undoes the writes, published messages and random draws since a savepoint.
     pub(in crate::protocol::command) fn roll_back(&mut self, savepoint: &Savepoint) {
         self.staging = None;
         self.cells.truncate(savepoint.cell_count);

@@ -10,7 +10,7 @@ use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{HESITATION, INTERVAL_DEFAULT};
 
 /// A set of machines, each of which runs one node of `cluster`. A wiped machine gets a new node, with a new identity.
-/// Methods of `Fleet` take a machine's index, and those of `Cluster` a node's. They are equal until a machine is wiped.
+/// Methods of `Fleet` take a machine's index, and those of `Cluster` a node's. The two can differ.
 pub(super) struct Fleet {
     pub(super) cluster: Cluster,
     /// The node that each machine runs.
