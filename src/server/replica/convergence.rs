@@ -36,6 +36,7 @@ use crate::net::{self, Alarm};
 use crate::protocol::cluster::message::{Batch, CallKind, Message as Routed, Outgoing};
 use crate::protocol::cluster::reply::Reply;
 use crate::protocol::id::NodeId;
+use crate::protocol::model::estimate::ACK_DELAY_MAX;
 use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::State;
@@ -60,8 +61,9 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// arrival requests a second.
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
 
-/// The arrival requests leave this long after the write, so that handling them does not delay it.
-const REQUEST_DELAY: Duration = Duration::from_millis(5);
+/// The arrival requests leave this long after the write, so that handling them does not delay it. By then QUIC has
+/// resent a push that was lost on a LAN. An earlier request would restart QUIC's probe timer, and so postpone that.
+const REQUEST_DELAY: Duration = ACK_DELAY_MAX.saturating_mul(3);
 
 /// How many samples may be taken ahead of the rate, so that a few quick writes are all measured.
 const BURST: u32 = 5;
