@@ -18,9 +18,9 @@ pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval of the checks after one that has found no work running.
 const IDLE_WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The watchdog parks after this long without work. Unparking it delays the next message, so it does not park between
-/// the writes of a person.
-const PARK_AFTER: Duration = Duration::from_secs(1);
+/// The watchdog parks after this long without work. Unparking it delays the next message, so it stays awake between
+/// writes that follow each other closely. An idle member has work about twice a second, and should park in between.
+const PARK_AFTER: Duration = Duration::from_millis(200);
 
 /// The state that the event loop's thread shares with the watchdog's thread.
 #[derive(Default)]
