@@ -264,7 +264,7 @@ async fn start_cluster(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
     let tls = tls::load(certificate, key, args.tls_ca_cert_file.as_deref())
         .map_err(|error| Exit::Usage.because(error))?;
     let options = LocalOptions {
-        names: (1..=args.nodes).map(|number| format!("dev{number}")).collect(),
+        names: (0..args.nodes.into()).map(|node| profile.node_name(node, "dev")).collect(),
         profile: Some(profile),
         topology: Some(topology),
         consistency: args.consistency,

@@ -1,23 +1,25 @@
 //! `quorumor link test`: measures round trips, loss and rates between the members of a running cluster. `--save` writes
 //! them as a network profile, which the simulator and `dev` can emulate.
 
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::path::Path;
+
+use tempfile::NamedTempFile;
 
 use super::client::Endpoint;
 use super::compare::{COLUMNS_DEFAULT, attach, terminal_columns};
 use super::exit::{Exit, json_text, print};
 use crate::lab::results::network::Network;
 use crate::lab::run::link_test;
+use crate::net::load_profile;
+use crate::system;
 use crate::system::advice::quoted;
 use crate::text::printable;
 
 pub(super) async fn run(endpoint: &Endpoint, json: bool, save: Option<&Path>) -> Exit {
-    let is_toml = |path: &Path| {
-        path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
-    };
-    if save.is_some_and(|path| !is_toml(path)) {
-        return Exit::Usage.because("the name of a profile ends in .toml: pass --save ours.toml");
+    if let Some(Err((exit, error))) = save.map(check_target) {
+        return exit.because(error);
     }
     let network = match measure(endpoint, "--http").await {
         Ok(network) => network,
@@ -28,22 +30,73 @@ pub(super) async fn run(endpoint: &Endpoint, json: bool, save: Option<&Path>) ->
     } else {
         network.text(terminal_columns(io::stdout()).unwrap_or(COLUMNS_DEFAULT))
     });
-    if let Some(path) = save {
-        let (name, nodes) =
-            (quoted(&printable(&path.display().to_string())).to_string(), network.members.len());
-        if let Err(error) = std::fs::write(path, network.profile_toml()) {
-            return Exit::Failed.because(format!("cannot write {name}: {error}"));
-        }
-        eprintln!(
-            "\nWrote {name}. To replay this network:\n  quorumor compare --simulate --profiles {name}\n  quorumor dev --nodes {nodes} --profile {name}\n{}",
-            Network::LIMITS
-        );
+    if let Some(Err(error)) = save.map(|path| save_profile(&network, path)) {
+        return Exit::Failed.because(error);
     }
     if network.unmeasured.is_empty() {
         printed
     } else {
         Exit::Failed.because("a part of the network was not measured")
     }
+}
+
+fn shown(path: &Path) -> String {
+    quoted(&printable(&path.display().to_string())).to_string()
+}
+
+fn has_content(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|it| it.len() > 0)
+}
+
+/// Checks that a profile can be written to `path`, and that it would replace nothing but another profile.
+fn check_target(path: &Path) -> Result<(), (Exit, String)> {
+    if !path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml")) {
+        let error = "the name of a profile ends in .toml: pass --save ours.toml";
+        return Err((Exit::Usage, error.to_owned()));
+    }
+    if path.is_dir() || has_content(path) && load_profile(&path.to_string_lossy()).is_err() {
+        let error = format!("{} exists and is no network profile: pass another name", shown(path));
+        return Err((Exit::Failed, error));
+    }
+    create_beside(path).map(drop).map_err(|error| (Exit::Failed, cannot_write(path, &error)))
+}
+
+/// Creates a temporary file in the folder of `path`, with the permissions of an ordinary new file.
+fn create_beside(path: &Path) -> io::Result<NamedTempFile> {
+    let folder = path.parent().unwrap_or(path);
+    tempfile::Builder::new().make_in(folder, |name| File::create_new(name))
+}
+
+fn cannot_write(path: &Path, error: &io::Error) -> String {
+    format!("cannot write {}: {error}", shown(path))
+}
+
+/// Writes the profile in one step, reads it back and replays it. An incomplete test never replaces a profile.
+fn save_profile(network: &Network, path: &Path) -> Result<(), String> {
+    let name = shown(path);
+    if !network.unmeasured.is_empty() && has_content(path) {
+        return Err(format!(
+            "a part of the network was not measured, so {name} is unchanged: repeat the test, or pass a new name"
+        ));
+    }
+    let write = || {
+        // A symbolic link stays, and its target is replaced.
+        let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let mut file = create_beside(&target)?;
+        file.write_all(network.profile_toml().as_bytes())?;
+        system::sync_all(file.as_file())?;
+        file.persist(target).map(drop).map_err(io::Error::from)
+    };
+    write().map_err(|error| cannot_write(path, &error))?;
+    let profile = load_profile(&path.to_string_lossy()).map_err(|error| error.to_string())?;
+    let columns = terminal_columns(io::stderr()).unwrap_or(COLUMNS_DEFAULT);
+    eprintln!(
+        "\nWrote {name}. Its round trips:\n{}To replay this network:\n  quorumor compare --simulate --profiles {name}\n  quorumor dev --nodes {} --profile {name}\n{}",
+        network.replay_table(&profile, columns),
+        network.members.len(),
+        Network::LIMITS
+    );
+    Ok(())
 }
 
 /// Measures the network through the node at `endpoint`. Error messages name `flag` as the way to select another node.

@@ -57,31 +57,6 @@ pub(in crate::lab) fn times(factor: f64) -> String {
     format!("{factor:.places$} times")
 }
 
-/// Formats any factor so that it can precede a noun such as "the messages": `3.6 times`, `a seventh of`, `80.0 % of`.
-pub(in crate::lab) fn multiple(factor: f64) -> String {
-    // A factor is called a fraction, such as "a third", if it differs from that fraction by less than 8 %.
-    const FRACTION_TOLERANCE: f64 = 0.08;
-    let fractions = [
-        "half",
-        "a third",
-        "a quarter",
-        "a fifth",
-        "a sixth",
-        "a seventh",
-        "an eighth",
-        "a ninth",
-        "a tenth",
-    ];
-    let divisor = factor.recip().round();
-    // The list starts at the divisor 2.
-    let fraction = (divisor as usize).checked_sub(2).and_then(|index| fractions.get(index));
-    match fraction.filter(|_| (factor * divisor - 1.0).abs() < FRACTION_TOLERANCE) {
-        Some(fraction) => format!("{fraction} of"),
-        None if factor < 1.0 => format!("{} % of", share(100.0 * factor)),
-        None => times(factor),
-    }
-}
-
 /// Joins items as in `a, b and c`.
 pub(in crate::lab) fn listed(items: impl IntoIterator<Item = String>, conjunction: &str) -> String {
     let mut items = Vec::from_iter(items);
@@ -118,10 +93,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn factors_are_formatted_as_multiples_or_fractions() {
-        assert_eq!([1.04, 3.57, 9.96].map(multiple), ["1.04 times", "3.6 times", "10 times"]);
-        assert_eq!([0.136, 0.52].map(multiple), ["a seventh of", "half of"]);
-        assert_eq!([0.95, 0.41, 0.02].map(multiple), ["95.0 % of", "41.0 % of", "2.00 % of"]);
+    fn a_factor_near_one_gets_more_places() {
+        assert_eq!([1.04, 3.57, 9.96].map(times), ["1.04 times", "3.6 times", "10 times"]);
     }
 
     #[test]

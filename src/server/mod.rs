@@ -22,7 +22,7 @@ mod cluster;
 mod compat;
 pub(crate) mod config;
 pub(crate) mod host;
-mod measure;
+pub(crate) mod measure;
 mod node;
 pub(crate) mod placement;
 pub(crate) mod redis;

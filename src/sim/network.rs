@@ -24,6 +24,9 @@ use crate::protocol::time::Time;
 /// The message bytes that fit into one packet: the payload of QUIC's smallest datagram.
 const PACKET_BYTES: usize = 1_200;
 
+/// About the size of a real node's probe.
+const PROBE_BYTES: usize = 32;
+
 /// The longest time between two retransmissions, unless the link's first timeout is longer. Real nodes ping a silent
 /// link this often, and retransmit when a ping is answered.
 const RESEND_MAX: Duration = Duration::from_millis(100);
@@ -317,6 +320,15 @@ impl Network {
             Delivery::Lossy => self.send_lossy(now, message, schedule),
             Delivery::Reliable => self.send_reliably(now, message, lane, schedule),
         }
+    }
+
+    /// Sends a probe and its echo. Returns the round trip, or `None` if either is lost.
+    pub(super) fn ping(&mut self, now: Time, from: usize, to: usize) -> Option<Duration> {
+        let mut one_way = |from, to| match self.packet_fate(now, from, to, PROBE_BYTES) {
+            Fate::Deliver { after, .. } => Some(after),
+            Fate::Drop(_) => None,
+        };
+        Some(one_way(from, to)? + one_way(to, from)?)
     }
 
     /// Decides whether one packet is dropped, or when it arrives.

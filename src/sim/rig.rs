@@ -24,6 +24,7 @@ use crate::protocol::operation::{Answer, Mode, Moment};
 use crate::protocol::overlay::Overlay;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::copies::Copies;
+use crate::protocol::shard::narration::recording::{Note, Recording, Timeline};
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
@@ -140,6 +141,34 @@ impl Rig {
 
     pub(crate) fn round_trip(&mut self, one: usize, other: usize) -> Duration {
         self.world.network.round_trip(one, other)
+    }
+
+    /// Sends a probe to a peer. Returns its round trip, or `None` if it is lost.
+    pub(crate) fn ping(&mut self, from: usize, to: usize) -> Option<Duration> {
+        self.world.network.ping(self.world.now, from, to)
+    }
+
+    /// Starts to record the timeline of an unpartitioned node.
+    pub(crate) fn start_recording(&mut self, node: usize) {
+        self.world.with_host(node, |it| it.host.recording = Some(Recording::new(it.now, 0).into()));
+    }
+
+    /// Adds a note to a node's recording.
+    pub(crate) fn record(&mut self, node: usize, note: Note) {
+        self.world.with_host(node, |context| {
+            if let Some(recording) = &mut context.host.recording {
+                recording.record(context.now, || note);
+            }
+        });
+    }
+
+    /// Ends a node's recording, and returns its notes.
+    pub(crate) fn finish_recording(&mut self, node: usize) -> Option<Timeline> {
+        let mut timeline = None;
+        self.world.with_host(node, |context| {
+            timeline = context.host.recording.take().map(|it| it.finish(context.now));
+        });
+        timeline
     }
 
     /// The messages sent, by kind. `route` counts those of a partitioned cluster's routing layer.

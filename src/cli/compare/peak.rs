@@ -137,6 +137,7 @@ impl Plan {
         let mut setups = Vec::new();
         for &consistency in &modes {
             for &workload in &workloads {
+                let first = setups.len();
                 for (layout, nodes) in clusters(layout, &cluster_sizes) {
                     setups.extend(threads.iter().map(|&threads| Setup {
                         consistency,
@@ -144,7 +145,13 @@ impl Plan {
                         layout,
                         nodes,
                         threads,
+                        plain_clients: false,
                     }));
+                }
+                if more.question.as_deref() == Some("scale-out") {
+                    let with_plain_clients =
+                        setups[first..].iter().filter_map(|it| it.with_plain_clients());
+                    setups.extend(Vec::from_iter(with_plain_clients));
                 }
             }
         }
@@ -187,7 +194,7 @@ impl Plan {
                     let path = folder.path().to_owned();
                     let run =
                         task::spawn_blocking(move || peak::measure(setup, &load, &path)).await;
-                    report.runs.push(run.map_err(|reason| format!("{setup}: {reason}"))?);
+                    report.add(run.map_err(|reason| format!("{setup}: {reason}"))?);
                     progress.inc(1);
                 }
             }

@@ -105,6 +105,7 @@ impl Plan {
         }
         let mut points = axes.points(&config);
         drop_points_without_backup(&mut points)?;
+        notes.extend(drop_points_without_non_voter(&mut points, is_attached)?);
         drop_points_without_survivors(&mut points);
         notes.extend(limit_strong_mode(&options.args, &axes, &mut points));
         for point in &points {
@@ -251,6 +252,20 @@ fn drop_points_without_backup(points: &mut Vec<Point>) -> Result<(), String> {
         return Err("--read-at backup needs 3 voters: raise --nodes or --voters".to_owned());
     }
     Ok(())
+}
+
+/// Drops the points that have no member without a vote to read at, and returns a note on them. Fails if no other point
+/// remains.
+fn drop_points_without_non_voter(
+    points: &mut Vec<Point>,
+    is_attached: bool,
+) -> Result<Option<String>, String> {
+    let count_before = points.len();
+    points.retain(|it| is_attached || !it.lacks_non_voter());
+    if points.is_empty() {
+        return Err("all members of this profile vote: raise --nodes, or lower --voters".to_owned());
+    }
+    Ok((points.len() < count_before).then(|| ReadAt::NonVoter.absence_note()))
 }
 
 /// Drops the points in which `--down N` would stop every node, such as the one with 3 nodes in `--nodes 3,5 --down 3`.

@@ -7,6 +7,7 @@ use crate::lab::format::wrapped;
 use crate::lab::output::layouts;
 use crate::lab::output::report::TEXT_COLUMNS;
 use crate::lab::questions::choice::Findings;
+use crate::lab::questions::notes::Notes;
 use crate::lab::questions::throughput;
 use crate::lab::questions::view::View;
 use crate::lab::summary::criteria::format_median;
@@ -15,12 +16,12 @@ use crate::lab::summary::method;
 use crate::lab::summary::row::{Row, all_caveats, split_by};
 use crate::lab::summary::saved::{Comparison, SavedReport};
 use crate::lab::table;
-use crate::text::printable;
+use crate::text::{counted, printable};
 
 /// Formats the short report of a comparison that was loaded from a file.
 pub(crate) fn saved(comparison: &Comparison, columns: usize) -> String {
     let Comparison { rows, question, notes, .. } = comparison;
-    text(rows, question.as_deref(), notes, "", "The page has more.", columns)
+    text(rows, question.as_deref(), notes, "", "The page has", columns)
 }
 
 /// Formats the report of `compare lecture`, which runs all questions: the title, answer and notes of each.
@@ -30,21 +31,19 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[SavedReport], columns: usize
     for report in reports {
         let (title, answer, notes) = match report {
             SavedReport::FixedRate(comparison) => {
-                let Findings { text, views } =
-                    Findings::of(&comparison.rows, comparison.question.as_deref());
-                let mut notes = Vec::from_iter(method::sample_sentence(&comparison.rows));
-                let is_saturated = comparison.rows.iter().any(|row| row.totals.saturated);
-                notes.extend(is_saturated.then(|| "The machine was saturated in some.".to_owned()));
-                notes.extend(comparison.notes.clone());
-                (views.first().map(View::title).unwrap_or_default(), text, notes)
+                let findings = Findings::of(&comparison.rows, comparison.question.as_deref());
+                let notes = findings.notes(&comparison.rows, &comparison.notes);
+                (findings.views.first().map(View::title).unwrap_or_default(), findings.text, notes)
             }
             SavedReport::Peak(peak) => {
                 let (question, answer) = throughput::choose_and_answer(peak, &peak.rows());
-                (question.title.to_owned(), answer, peak.all_notes())
+                (question.title.to_owned(), answer, Notes::first_of(peak.all_notes()))
             }
         };
         text += &wrapped(&title, "", columns);
-        for paragraph in [answer, printable(&notes.join(" "))].iter().filter(|it| !it.is_empty()) {
+        for paragraph in
+            [answer, printable(&notes.beside_answer.join(" "))].iter().filter(|it| !it.is_empty())
+        {
             text += &wrapped(&format!("  {paragraph}"), "  ", columns);
         }
         text.push('\n');
@@ -59,8 +58,8 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[SavedReport], columns: usize
     text + &all_notes(&[], &lecture.notes, columns)
 }
 
-/// Formats the short report: the tables, the notes, the result, and a `hint` on where to find more. `baseline` is the
-/// formatted table of ratios to `--baseline`, or empty.
+/// Formats the short report: the tables, the notes, the result, and where to find more. `hint` begins that sentence.
+/// `baseline` is the formatted table of ratios to `--baseline`, or empty.
 pub(super) fn text(
     rows: &[Row],
     question: Option<&str>,
@@ -72,12 +71,12 @@ pub(super) fn text(
     let findings = Findings::of(rows, question);
     let tables = tables(rows, &findings.views, columns);
     let columns = columns.min(TEXT_COLUMNS);
-    let footer = wrapped(
-        &format!("{} {hint}", method::sample_sentence(rows).unwrap_or_default()),
-        "",
-        columns,
-    );
-    let notes = all_notes(rows, notes, columns);
+    let Notes { beside_answer, others } = findings.notes(rows, notes);
+    let more =
+        if others.is_empty() { "more".to_owned() } else { counted(others.len(), "more note") };
+    let sample = method::sample_sentence(rows).unwrap_or_default();
+    let footer = wrapped(&format!("{sample} {hint} {more}."), "", columns);
+    let notes = all_notes(&[], &beside_answer, columns);
     let blank_line = if notes.is_empty() { "" } else { "\n" };
     format!(
         "{tables}{baseline}{notes}{blank_line}{}{footer}",

@@ -47,11 +47,15 @@ impl Network {
     /// Returns each member's name, and its cell for each of `COLUMNS`.
     pub(super) fn rows(&self) -> Vec<(String, Vec<String>)> {
         let cells = |member: &Member| {
+            let rate = |mbit| {
+                let sign = if member.link_rate(mbit) == mbit { "" } else { ">" };
+                format!("{sign}{}", number(mbit))
+            };
             vec![
                 short(member.round_trip_ms),
                 format!("{:.1}", member.loss_percent),
-                number(member.sends_mbit),
-                number(member.receives_mbit),
+                rate(member.sends_mbit),
+                rate(member.receives_mbit),
             ]
         };
         self.members.iter().map(|member| (printable(&member.name), cells(member))).collect()
@@ -79,6 +83,18 @@ impl Network {
                 short(rate)
             )
         }));
+        let unsure = self.names_where(|it| self.unsure_of_medium.contains(&it.name));
+        remarks.extend((!unsure.is_empty()).then(|| {
+            format!("Unsure: {unsure} may share a medium. The transfers were too erratic to tell.")
+        }));
+        let far = self.names_where(|member| {
+            [member.sends_mbit, member.receives_mbit].iter().any(|it| member.link_rate(*it) != *it)
+        });
+        remarks.extend((!far.is_empty()).then(|| {
+            format!(
+                "Unsure: the links of {far} may be faster, since the round trip limits a transfer."
+            )
+        }));
         remarks.extend(self.unmeasured.iter().map(|it| format!("Not measured: {it}")));
         remarks.iter().map(|it| printable(it)).collect()
     }
@@ -89,9 +105,10 @@ impl Network {
         let range = |metric: fn(&Member) -> f64| {
             [f64::min, f64::max].map(|pick| self.members.iter().map(metric).fold(f64::NAN, pick))
         };
-        // A rate that was not measured is NaN, which `min` and `max` ignore.
+        // A rate that is not known is NaN, which `min` and `max` ignore.
         let rate = |member: &Member| {
-            member.sends_mbit.unwrap_or(f64::NAN).min(member.receives_mbit.unwrap_or(f64::NAN))
+            let known = |mbit| member.link_rate(mbit).unwrap_or(f64::NAN);
+            known(member.sends_mbit).min(known(member.receives_mbit))
         };
         let [_, loss_max] = range(|it| it.loss_percent);
         let [rate_min, rate_max] = range(rate);

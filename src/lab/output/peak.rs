@@ -30,7 +30,7 @@ pub(super) const COLUMNS: [[&str; 2]; 8] = [
 /// The CSV columns, as space-separated paths into a run's JSON.
 const CSV_COLUMNS: &str = "consistency workload layout.name layout.shards layout.replicas nodes threads reads writes \
     seconds ops_per_second busiest_thread_seconds projected_ops_per_second convergence_ms.p50 convergence_ms.p90 \
-    convergence_ms.max convergence_ms.n convergence_ms.censored replicas_equal others_percent";
+    convergence_ms.max convergence_ms.n convergence_ms.censored replicas_equal others_percent plain_clients";
 
 impl Report {
     /// Returns the table and the text around it. The table always fits 80 columns. The text is wrapped at `columns`.

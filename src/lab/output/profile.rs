@@ -7,9 +7,13 @@
 //! In a profile, `port` and `[ports]` hold uplink rates: how fast a member sends over all its links. `medium` is the
 //! bandwidth that all wireless members share.
 
-use crate::lab::format::{short, wrapped};
-use crate::lab::results::network::{Member, Network, Path, median};
-use crate::protocol::profile::Profile;
+use std::time::Duration;
+
+use crate::lab::format::{number, short, wrapped};
+use crate::lab::results::network::{Member, Network, Path, lower_median, median};
+use crate::lab::results::statistics::milliseconds;
+use crate::lab::table;
+use crate::protocol::profile::{Fate, LinkState, Profile};
 use crate::text::printable;
 
 /// The maximum number of outlier pairs that get their own link table. It keeps a profile within its limit on tables.
@@ -32,6 +36,9 @@ const ONE_WAY_MICROS_PER_ROUND_TRIP_MS: f64 = 500.0;
 /// The lowest rate that is written, so that no rate is rounded to zero.
 const RATE_MBIT_MIN: f64 = 0.01;
 
+/// The number of pings per pair in the replay of a saved profile.
+const REPLAYED_PINGS: usize = 101;
+
 impl Network {
     /// The caveat that accompanies every replay of a measured network.
     pub(crate) const LIMITS: &str =
@@ -45,8 +52,8 @@ impl Network {
         let typical_group =
             (0..groups.len()).rev().max_by_key(|index| groups[*index].len()).unwrap_or(0);
         let mut lines = self.header_lines();
-        let typical_rates =
-            groups[typical_group].iter().filter_map(|node| self.members[*node].sends_mbit);
+        let typical_members = groups[typical_group].iter().map(|node| &self.members[*node]);
+        let typical_rates = typical_members.filter_map(|it| it.link_rate(it.sends_mbit));
         let typical_uplink = self.rate_unless_medium_limited(median(typical_rates));
         lines.push(format!("port = {}", toml_rate(typical_uplink)));
         if self.medium_mbit.is_some() {
@@ -64,8 +71,31 @@ impl Network {
         }
         self.write_groups(&groups, typical_group, &mut lines);
         self.write_rates(typical_uplink, &mut lines);
-        self.write_links(&groups, typical_group, &mut lines);
+        let pairs = [self.pairs.clone(), self.relayed_pairs()].concat();
+        Self { pairs, ..self.clone() }.write_links(&groups, typical_group, &mut lines);
         lines.join("\n") + "\n"
+    }
+
+    /// Pings each pair over the links of `profile`, and returns a table of each member's round trip beside the measured
+    /// one. `profile` was read from `profile_toml`.
+    pub(crate) fn replay_table(&self, profile: &Profile, columns: usize) -> String {
+        let mut rng = fastrand::Rng::with_seed(0);
+        let mut ping = |one: usize, other: usize| {
+            let mut one_way = |link| match LinkState::new(link).fate(Duration::ZERO, 0, &mut rng) {
+                Fate::Deliver { after, .. } => Some(milliseconds(after)),
+                Fate::Drop(_) => None,
+            };
+            Some(one_way(profile.link(one, other))? + one_way(profile.link(other, one))?)
+        };
+        let rows = self.members.iter().enumerate().map(|(one, member)| {
+            let measured_peers = (0..self.members.len())
+                .filter(|other| self.path(member, &self.members[*other]).is_some());
+            let round_trips = measured_peers
+                .filter_map(|other| median((0..REPLAYED_PINGS).filter_map(|_| ping(one, other))));
+            let cells = vec![short(member.round_trip_ms), number(lower_median(round_trips))];
+            (printable(&member.name), cells)
+        });
+        table::compact(&["Measured (ms)", "Replayed (ms)"], &Vec::from_iter(rows), columns)
     }
 
     /// The opening comments, the description and the number of nodes.
@@ -76,11 +106,10 @@ impl Network {
         };
         let mut lines =
             vec![comment(&format!("Measured by `quorumor link test`. {}", Self::LIMITS))];
-        lines.extend(
-            self.unmeasured
-                .iter()
-                .map(|it| comment(&format!("Not measured, and not replayed: {it}"))),
-        );
+        lines.extend(self.unmeasured.iter().map(|it| comment(&format!("Not measured: {it}"))));
+        lines.extend((!self.relayed_pairs().is_empty()).then(|| {
+            comment("Inferred: a pair without a direct link takes the way through the nearest member that both reach.")
+        }));
         lines.push(format!(
             "description = {}",
             quoted(&format!("A measured LAN of {size} members. {}", self.weakest()))
@@ -117,12 +146,14 @@ impl Network {
     /// Writes `[ports]` for the members whose uplink rate differs from the typical one, and `[downlinks]` for those
     /// whose receive rate is limited.
     fn write_rates(&self, typical_uplink: Option<f64>, lines: &mut Vec<String>) {
+        let own_rate =
+            |member: &Member, mbit| self.rate_unless_medium_limited(member.link_rate(mbit));
         let entry = |member: &Member, mbit| {
-            let rate = toml_rate(self.rate_unless_medium_limited(mbit));
+            let rate = toml_rate(own_rate(member, mbit));
             format!("{} = {rate}", toml_member_name(&member.name))
         };
         let has_other_uplink = |member: &&Member| {
-            let uplink = self.rate_unless_medium_limited(member.sends_mbit);
+            let uplink = own_rate(member, member.sends_mbit);
             match uplink.zip(typical_uplink) {
                 Some((own, typical_rate)) => {
                     own.max(typical_rate) > UPLINK_DIFFERENCE_FACTOR * own.min(typical_rate)
@@ -138,7 +169,7 @@ impl Network {
         lines.push("\n[downlinks] # where the receiver was the limit".to_owned());
         let has_limited_downlink = |member: &&Member| {
             let mut others = self.members.iter().filter(|other| other.name != member.name);
-            self.rate_unless_medium_limited(member.receives_mbit).is_some_and(|downlink| {
+            own_rate(member, member.receives_mbit).is_some_and(|downlink| {
                 others.any(|other| other.sends_mbit > Some(FASTER_SENDER_FACTOR * downlink))
             })
         };
@@ -269,5 +300,28 @@ mod tests {
         // There is one table for near to far members, one for far to far, and one for the outlier.
         assert_eq!(text.matches("[[link]]").count(), 3, "{text}");
         assert!(network.weakest().ends_with("and *: down to 4.00 Mbit/s, so 1 MB takes 2000 ms."));
+    }
+
+    #[test]
+    fn laptops_without_a_direct_link_are_as_far_apart_as_the_way_through_a_relay() {
+        let names = ["ada", "bob", "cyd", "lap1", "lap2"];
+        let delays = [0.2, 0.2, 0.2, 8.0, 8.0];
+        let mut network = Network::default();
+        for (one, name) in names.into_iter().enumerate() {
+            let round_trip_ms = delays[one] + 0.2;
+            network.members.push(Member { name: name.into(), round_trip_ms, ..Member::default() });
+            network.pairs.extend((0..one.min(3)).map(|other| {
+                let ms = delays[one] + delays[other];
+                let path =
+                    Path { round_trip_ms: ms, shortest_ms: ms, loss_percent: 0.0, packets: 9 };
+                Pair { names: [name, names[other]].map(Into::into), path }
+            }));
+        }
+        let profile = Profile::parse("ours", &network.profile_toml()).unwrap();
+        assert!((16.3..16.5).contains(&(2.0 * milliseconds(profile.link(3, 4).latency))));
+        assert_eq!(profile.member_names(), names);
+        let table = network.replay_table(&profile, 80);
+        let words = Vec::from_iter(table.split_whitespace()).join(" ");
+        assert!(words.contains("cyd 0.400 0.400 lap1 8.20 8.20"), "{table}");
     }
 }

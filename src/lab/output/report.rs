@@ -39,7 +39,7 @@ use crate::lab::summary::criteria::{
 use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::ratios::{Pair, format_change};
 use crate::lab::summary::row::{Row, Totals};
-use crate::lab::summary::saved::{Comparison, FORMAT_VERSION, failure_note};
+use crate::lab::summary::saved::{Comparison, USUAL_VERSION, failure_note};
 use crate::lab::summary::sweep::Swept;
 use crate::lab::summary::threshold::{Finding, Threshold};
 use crate::lab::summary::{method, warnings};
@@ -333,7 +333,7 @@ impl Report {
         let (mut baseline, mut failures) = (String::new(), String::new());
         self.write_baseline(&mut baseline, Some(columns.min(TEXT_COLUMNS)));
         self.write_failures(&mut failures);
-        let hint = "--wide and --html FILE show more.";
+        let hint = "--wide and --html FILE show";
         let mut text = brief::text(
             &self.rows,
             self.question.as_deref(),
@@ -386,7 +386,7 @@ impl Report {
         let version_needed = |detail: &Detail| match &detail.conditions {
             // Each arm names what its version introduced.
             _ if detail.measures.port_mbit.or(detail.measures.zipf_ranks).is_some() => {
-                FORMAT_VERSION
+                USUAL_VERSION
             }
             _ if detail.reached_by == ReachedBy::Dot => 7,
             conditions if matches!(conditions.topology, Topology::Tree3 | Topology::Tree4) => 6,
@@ -575,7 +575,9 @@ impl Report {
         {
             *text += &wrapped(&format!("  {DEFINITION_THEORY}."), "    ", columns);
         }
-        let conclusion = brief::result_paragraph(&self.findings().text, columns);
+        let Findings { text: answer, remarks, .. } = self.findings();
+        let conclusion =
+            brief::result_paragraph(&answer, columns) + &brief::all_notes(&[], &remarks, columns);
         let _ =
             writeln!(text, "{}\n{conclusion}", brief::all_notes(&self.rows, &self.notes, columns));
         let _ = writeln!(text, "Seed {}, version {}. Repeat with:", self.seed, self.version);

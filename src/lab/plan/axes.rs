@@ -248,8 +248,11 @@ impl Axes {
     /// Sets the parameters that follow from the axes and from the values that the point has on them.
     fn set_derived_parameters(&self, point: &mut Point) {
         point.failing_node_has_clients = self.failing_node_has_clients;
-        point.has_non_voter = self.read_at.contains(&ReadAt::NonVoter);
-        // `--read-at non-voter` needs one more node. Every point gets it, so that all rows have the same cluster.
+        point.is_for_report = true;
+        // `--read-at non-voter` needs one more node. Every point gets it, so that all rows have the same cluster. A
+        // profile that names its members describes real machines, and has no links for an invented one.
+        point.has_non_voter = self.read_at.contains(&ReadAt::NonVoter)
+            && point.configuration.profile.member_names().is_empty();
         point.configuration.nodes += usize::from(point.has_non_voter);
         point.zipf_ranks = point.conditions.has_readers().then_some(YCSB_RANKS);
         point.conditions.reads_back = self.reads_own_write();

@@ -39,6 +39,10 @@ pub(crate) struct Setup {
     pub(crate) nodes: usize,
     /// The `--threads` of each node.
     pub(crate) threads: usize,
+    /// Whether clients send each request to a random node, which forwards it if it has no replica of the key. Otherwise
+    /// they know the slots, and send it straight to a replica.
+    #[serde(default)]
+    pub(crate) plain_clients: bool,
 }
 
 /// The load parameters that all rows share.
@@ -88,11 +92,20 @@ pub(crate) fn clusters(layout: Option<Layout>, sizes: &[usize]) -> Vec<(Shape, u
     all
 }
 
+impl Setup {
+    /// Returns the same setup with plain clients, if it has writes that nodes would then have to forward.
+    pub(crate) fn with_plain_clients(self) -> Option<Self> {
+        (self.layout.replicas < self.nodes && self.workload.read_share() < 1.0)
+            .then_some(Self { plain_clients: true, ..self })
+    }
+}
+
 impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { consistency, workload, layout, .. } = self;
         let (nodes, threads) = (counted(self.nodes, "node"), counted(self.threads, "thread"));
-        write!(f, "{workload} on {nodes} ({consistency}, {layout}, {threads})")
+        let clients = if self.plain_clients { ", plain clients" } else { "" };
+        write!(f, "{workload} on {nodes} ({consistency}, {layout}, {threads}{clients})")
     }
 }
 

@@ -24,6 +24,9 @@ use crate::protocol::profile::Fault;
 use crate::protocol::profile::topology::{Graph, Topology};
 use crate::text::printable;
 
+/// The largest cluster whose runs are explained. All pairs of nodes ping each other for that.
+const DRAWN_NODES_MAX: usize = 50;
+
 /// The profile name that stands for an attached cluster's own network.
 pub(in crate::lab) const ATTACHED_PROFILE_NAME: &str = "attached";
 
@@ -52,6 +55,8 @@ pub(crate) struct Point {
     /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
     /// the start. In an attached run, the user causes the failure.
     pub(in crate::lab) failing_node_has_clients: bool,
+    /// Whether the first run also records the pictures and the evidence that a report's answer needs.
+    pub(in crate::lab) is_for_report: bool,
     /// A YCSB workload picks a key by drawing a popularity rank from a Zipf distribution, and hashing it onto a key.
     /// This is the number of ranks; see `mix`.
     pub(in crate::lab) zipf_ranks: Option<f64>,
@@ -165,6 +170,7 @@ impl Point {
             has_non_voter: false,
             starts_after_forming: false,
             failing_node_has_clients: false,
+            is_for_report: false,
             zipf_ranks: None,
             conditions: Conditions { topology, ..Conditions::default() },
         };
@@ -178,9 +184,35 @@ impl Point {
             Some(existing.map_or(fault.to_string(), |existing| format!("{existing} {fault}")));
     }
 
+    /// Whether run number `run` gets an `Explanation`: its load is plain writes, and nothing fails during it.
+    pub(in crate::lab) fn is_explained(&self, run: usize) -> bool {
+        let Conditions { topology, loss_percent, down, voters_wanted, .. } = self.conditions;
+        let plain =
+            Conditions { topology, loss_percent, down, voters_wanted, ..Conditions::default() };
+        self.is_drawn(run)
+            && self.conditions == plain
+            && self.configuration.profile.first_cut().is_none()
+            && !self.has_manual_failure()
+    }
+
+    /// Whether run number `run` gets a `FaultTimeline`: a node fails or the network is cut during its load.
+    pub(in crate::lab) fn has_fault_timeline(&self, run: usize) -> bool {
+        let has_fault = self.conditions.faults.is_some() || self.has_manual_failure();
+        self.is_drawn(run) && (has_fault || self.has_cut()) && self.conditions.joiner.is_none()
+    }
+
+    fn is_drawn(&self, run: usize) -> bool {
+        let live_nodes = self.configuration.nodes.saturating_sub(self.conditions.down);
+        self.is_for_report && run == 0 && (2..=DRAWN_NODES_MAX).contains(&live_nodes)
+    }
+
+    fn has_cut(&self) -> bool {
+        self.configuration.profile.first_cut().is_some_and(|at| at < self.config.issuing())
+    }
+
     /// Whether any node fails or is absent, or any link is cut, during the load.
     pub(in crate::lab) fn has_disruptions(&self) -> bool {
-        self.configuration.profile.first_cut().is_some_and(|at| at < self.config.issuing())
+        self.has_cut()
             || self.conditions.down > 0
             || self.conditions.faults.is_some()
             || self.conditions.joiner.is_some()
@@ -221,6 +253,13 @@ impl Point {
     pub(crate) fn lacks_backup(&self) -> bool {
         self.conditions.read_at == Some(ReadAt::Backup)
             && self.layout().map_or(self.voter_count(), Layout::replicas) < 3
+    }
+
+    /// Whether the point reads at a member without a vote, or without a replica, but has none.
+    pub(crate) fn lacks_non_voter(&self) -> bool {
+        let odd_voter_count = (self.voter_count().max(1) - 1) | 1;
+        self.conditions.read_at == Some(ReadAt::NonVoter)
+            && self.layout().map_or(odd_voter_count, Layout::replicas) >= self.configuration.nodes
     }
 
     /// Returns which nodes gossip with each other, or `None` for a full mesh.

@@ -20,6 +20,11 @@ pub(crate) enum ReadAt {
 }
 
 impl ReadAt {
+    /// Returns the report's note for a cluster in which no peer has this role.
+    pub(crate) fn absence_note(self) -> String {
+        format!("Nothing was read {}, as no peer has that role.", self.phrase())
+    }
+
     /// Returns the phrase that follows "read" in a report.
     pub(in crate::lab) fn phrase(self) -> &'static str {
         match self {

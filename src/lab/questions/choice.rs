@@ -15,7 +15,7 @@
 use super::view::{Topic, View};
 use super::{
     Question, Study, attached, clocks, failover, gossip, layouts, losses, modes, operations,
-    paragraph, pictures, reads, recovery, sweep, topics, voters,
+    pictures, reads, recovery, sweep, topics, voters, with_fixed_phrase,
 };
 use crate::lab::format::listed;
 use crate::lab::summary::lists::{NODES_DOWN, Parameter};
@@ -35,6 +35,8 @@ const SPECIFIC_QUESTIONS: [&Question; 5] = [
 const GENERAL_QUESTIONS: [&Question; 4] =
     [&layouts::QUESTION, &clocks::QUESTION, &modes::QUESTION, &pictures::QUESTION];
 
+const SENTENCES_MAX: usize = 3;
+
 const NO_RANKING_ANSWER: &str = "too much varies, so nothing is ranked.";
 
 /// If no question fits and there are two user-varied parameters, the answer has one sentence on each. A sentence with
@@ -43,8 +45,12 @@ const RATIO_SENTENCE_WORDS_MAX: usize = 30;
 
 /// A report's answer, with its tables and charts.
 pub(in crate::lab) struct Findings<'a> {
-    /// The answer, and then the writes that were refused, lost or discarded.
+    /// The answer. As far as there is room, it ends with remarks, such as on refused or discarded writes.
     pub(in crate::lab) text: String,
+    /// The remarks that had no room.
+    pub(in crate::lab) remarks: Vec<String>,
+    /// The rows that the answer compares.
+    pub(in crate::lab) subject: Vec<&'a Row>,
     /// The tables and charts. The first illustrates the answer.
     pub(in crate::lab) views: Vec<View<'a>>,
 }
@@ -66,7 +72,7 @@ impl<'a> Findings<'a> {
                     is_quorumor_without_guarantee(row) && (study.topic.includes_row)(row, &all_rows)
                 })
         });
-        let try_answer = |study: &Study| Some((study.topic, study.answer_text(&all_rows)?));
+        let try_answer = |study: &Study| Some((study.topic, study.answer_about(&all_rows)?));
         let named_question = name.and_then(Question::by_name);
         let is_attached = all_rows.iter().any(|it| it.runs[0].is_attached());
         // Three questions have a separate study for measurements of a running cluster (`--attach`).
@@ -83,14 +89,22 @@ impl<'a> Findings<'a> {
         );
         let topic_and_answer = named_answer.or_else(|| fitting_studies.find_map(try_answer));
         let views = collect_views(topic_and_answer.as_ref().map(|(topic, _)| *topic), &all_rows);
-        sentences.push(match topic_and_answer {
+        let (answer, subject) = match topic_and_answer {
             Some((_, answer)) => answer,
-            None => ratio_text(&user_varied, &all_rows),
-        });
+            None => (ratio_sentences(&user_varied, &all_rows), Vec::new()),
+        };
+        sentences.extend(answer);
+        // A failure of the cluster is never left to a note.
+        let failure = losses::failure(&all_rows);
+        sentences.truncate(SENTENCES_MAX - failure.iter().len());
+        sentences.extend(failure);
         sentences.extend(attached::remarks(&all_rows, name).filter(|_| is_attached));
-        sentences.extend(losses::remarks(&all_rows));
-        sentences.retain(|it| !it.is_empty());
-        Self { text: paragraph("", sentences), views }
+        // The answer to `partition` has those remarks' figures.
+        let is_about_losses = name == Some("partition") && unanswered_question.is_none();
+        sentences.extend(losses::remarks(&all_rows).filter(|_| !is_about_losses));
+        let mut sentences = with_fixed_phrase("", sentences);
+        let remarks = sentences.split_off(sentences.len().min(SENTENCES_MAX));
+        Self { text: sentences.join(" "), remarks, subject, views }
     }
 }
 
@@ -103,62 +117,64 @@ impl Study {
             && (!needs_default_pair || parameter.headline_value(rows).is_some())
     }
 
-    /// Returns the study's answer, prefixed by the values of the fixed parameters. Returns `None` if the rows cannot
-    /// answer it.
-    fn answer_text(&self, all_rows: &[&Row]) -> Option<String> {
+    /// Returns the study's answer, prefixed by the values of the fixed parameters, and the rows that it compares. Returns
+    /// `None` if the rows cannot answer it.
+    fn answer_about<'a>(&self, all_rows: &[&'a Row]) -> Option<(Vec<String>, Vec<&'a Row>)> {
         let mut topic_rows = all_rows.to_vec();
         topic_rows.retain(|row| {
-            is_quorumor_without_guarantee(row) && (self.topic.includes_row)(row, all_rows)
+            row.totals.conditions.external_system().is_none()
+                && (self.topic.includes_row)(row, all_rows)
         });
         let is_compared = |parameter: Parameter| self.compares(parameter, &topic_rows);
-        let (fixed_phrase, rows) = fix_other_parameters(topic_rows.clone(), is_compared);
-        if rows.is_empty() {
+        let (fixed_phrase, subject) = fix_other_parameters(topic_rows.clone(), is_compared);
+        if subject.is_empty() {
             return None;
         }
-        let mut sentences = vec![paragraph(&fixed_phrase, (self.answer)(&rows)?)];
-        // The main answer has fixed each user-varied parameter that it does not compare at its last value. Add one
-        // sentence for the first value: with `--nodes 4,8`, a sentence that begins "with 4 nodes".
+        let mut sentences = with_fixed_phrase(&fixed_phrase, (self.answer)(&subject)?);
+        // The main answer has fixed the parameters that it does not compare. Add a sentence for each other value that
+        // the user may have typed: with `--nodes 4,8`, a sentence that begins "with 4 nodes". Of the default pairs, only
+        // the modes get one.
+        let mut further = Vec::new();
         for parameter in Parameter::varied_in(&topic_rows) {
-            if is_compared(parameter) || parameter.headline_value(&topic_rows).is_some() {
+            let is_default = parameter.headline_value(&topic_rows).is_some();
+            if is_compared(parameter) || is_default && parameter != Parameter::Mode {
                 continue;
             }
-            let (_, mut rows) =
+            let (_, rows) =
                 fix_other_parameters(topic_rows.clone(), |it| it == parameter || is_compared(it));
-            let [first_value, _, ..] = &parameter.values(&rows)[..] else { continue };
-            rows.retain(|row| parameter.value(row).is_none_or(|it| it == *first_value));
-            let preposition = if parameter == Parameter::Profile { "on" } else { "with" };
-            let Some(mut answer) = (self.answer)(&rows) else { continue };
-            answer.truncate(1);
-            sentences.push(paragraph(&format!("{preposition} {first_value}"), answer));
+            let answered = parameter.values(&subject);
+            for value in parameter.values(&rows).iter().filter(|it| !answered.contains(it)) {
+                let mut rows = rows.clone();
+                rows.retain(|row| parameter.value(row).is_none_or(|it| it == *value));
+                let answer = (self.answer)(&rows).unwrap_or_default();
+                further.extend(
+                    with_fixed_phrase(&parameter.phrase(value), answer).into_iter().take(1),
+                );
+            }
         }
-        Some(sentences.join(" "))
+        sentences.truncate(SENTENCES_MAX.saturating_sub(further.len()).max(1));
+        sentences.append(&mut further);
+        Some((sentences, subject))
     }
 }
 
 /// Returns the answer for rows that fit no question. For each user-varied parameter, it gives the ratio of the worst
 /// row to the best. If no parameter is user-varied, it compares the modes. If more than two are, it ranks nothing.
-fn ratio_text(user_varied: &[Parameter], all_rows: &[&Row]) -> String {
-    let ratio_paragraph = |parameter: Parameter, sentences_max| {
+fn ratio_sentences(user_varied: &[Parameter], all_rows: &[&Row]) -> Vec<String> {
+    let ratios = |parameter: Parameter| {
         let (fixed_phrase, rows) = fix_other_parameters(all_rows.to_vec(), |it| it == parameter);
-        paragraph(
-            &fixed_phrase,
-            sweep::answer(parameter, &rows).into_iter().take(sentences_max).collect(),
-        )
+        with_fixed_phrase(&fixed_phrase, sweep::answer(parameter, &rows))
     };
+    let mut sentences = Vec::new();
     match user_varied {
-        [] | [_] => {
-            ratio_paragraph(user_varied.first().copied().unwrap_or(Parameter::Mode), usize::MAX)
-        }
+        [] | [_] => return ratios(user_varied.first().copied().unwrap_or(Parameter::Mode)),
         [_, _] => {
-            let both = user_varied.iter().map(|parameter| ratio_paragraph(*parameter, 1));
-            let short_sentences = both.filter(|text| {
-                (1..=RATIO_SENTENCE_WORDS_MAX).contains(&text.split_whitespace().count())
-            });
-            let joined = short_sentences.reduce(|one, other| format!("{one} {other}"));
-            joined.unwrap_or(NO_RANKING_ANSWER.to_owned())
+            sentences.extend(user_varied.iter().filter_map(|it| ratios(*it).into_iter().next()))
         }
-        _ => NO_RANKING_ANSWER.to_owned(),
+        _ => {}
     }
+    sentences.retain(|it| it.split_whitespace().count() <= RATIO_SENTENCE_WORDS_MAX);
+    if sentences.is_empty() { vec![NO_RANKING_ANSWER.to_owned()] } else { sentences }
 }
 
 /// Whether the row measures Quorumor itself, without an additional session or majority guarantee.
@@ -187,8 +203,8 @@ fn fix_other_parameters(
         match parameter {
             // The default strategy goes without saying.
             Parameter::Strategy if headline.is_some() => {}
-            Parameter::Profile => phrases.insert(0, format!("on {value}")),
-            Parameter::Mode => phrases.push(format!("in {value} mode")),
+            Parameter::Profile => phrases.insert(0, parameter.phrase(&value)),
+            Parameter::Mode => phrases.push(parameter.phrase(&value)),
             _ => other_values.push(value),
         }
     }

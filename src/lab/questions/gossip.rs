@@ -36,6 +36,10 @@ pub(super) const ATTACHED: Study = Study {
     answer: |rows| answer(rows, Swept::Interval),
 };
 
+/// Growth counts as logarithmic if the last doublings add at most this many times as much as the earlier ones. If the time
+/// were proportional to the size, they would add at least twice as much.
+const LOGARITHMIC_FACTOR_MAX: f64 = 1.7;
+
 /// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "How fast does gossip reach all nodes?",
@@ -47,7 +51,7 @@ const TOPIC: Topic = Topic {
 };
 
 /// Returns the sentences of the report's answer: the times at the lowest and the highest value of `axis`, first with
-/// eager push and then with rounds alone. For rounds it adds the times that theory expects.
+/// eager push and then with rounds alone. For rounds it adds the times that theory expects, and how they grow.
 fn answer(rows: &[&Row], axis: Swept) -> Option<Vec<String>> {
     let mut sentences = Vec::new();
     for (is_eager, subject) in [(true, "pushes reached all nodes in"), (false, "rounds alone took")]
@@ -66,11 +70,38 @@ fn answer(rows: &[&Row], axis: Swept) -> Option<Vec<String>> {
                 row.incomplete_suffix()
             )
         });
-        sentences.push(format!("{subject} {}.", listed(times, "and")));
         let expected = first_and_last().map(|(_, row)| (TIME_TO_ALL.theory)(row).map(short));
-        if !is_eager && let Some(expected) = expected.collect::<Option<Vec<_>>>() {
-            sentences.push(format!("for rounds, theory expects {} ms.", listed(expected, "and")));
+        let expected = expected.collect::<Option<Vec<_>>>().filter(|_| !is_eager);
+        let expected = expected.map(|it| format!("; theory expects {} ms", listed(it, "and")));
+        sentences.push(format!(
+            "{subject} {}{}.",
+            listed(times, "and"),
+            expected.unwrap_or_default()
+        ));
+        if !is_eager && axis == Swept::Nodes {
+            sentences.extend(describe_growth(&points));
         }
     }
     Some(sentences)
+}
+
+/// Says whether the time of rounds alone grew with the logarithm of the size, in which case each doubling adds the same
+/// time. `points` are the sizes in ascending order, with their rows. It takes three to tell.
+fn describe_growth(points: &[(f64, &Row)]) -> Option<String> {
+    let [first, .., next_to_last, last] = points else { return None };
+    let per_doubling = |(from, small): &(f64, &Row), (to, large): &(f64, &Row)| {
+        let ms = (TIME_TO_ALL.value(large)? - TIME_TO_ALL.value(small)?) / (to / from).log2();
+        Some(ms).filter(|ms| ms.is_finite())
+    };
+    let (overall, at_the_end) = (per_doubling(first, last)?, per_doubling(next_to_last, last)?);
+    (overall > 0.0).then(|| {
+        if at_the_end <= LOGARITHMIC_FACTOR_MAX * per_doubling(first, next_to_last).unwrap_or(0.0) {
+            format!(
+                "that growth is logarithmic: each doubling of the nodes added about {} ms.",
+                short(overall)
+            )
+        } else {
+            "that growth was faster than logarithmic.".to_owned()
+        }
+    })
 }

@@ -2,18 +2,28 @@
 //! discarded by conflicts. A `Row` is the repeated runs of one configuration.
 
 use crate::lab::format::listed;
-use crate::lab::results::result::RunResult;
+use crate::lab::results::result::{RunResult, Verdict};
 use crate::lab::summary::criteria::{AVAILABILITY, CONFLICTS};
 use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::row::Row;
 use crate::text::counted;
 
-/// Returns at most two sentences: one on failed writes, or on slow ones if none failed, and one on conflicts.
+/// Returns a sentence on the failed writes, if any row has failed. Correct refusals are no failure.
+pub(super) fn failure(rows: &[&Row]) -> Option<String> {
+    describe_failures(rows).filter(|_| has_failed(rows))
+}
+
+/// Returns at most two sentences: one on correctly refused writes, or on slow ones if none failed, and one on conflicts.
 pub(super) fn remarks(rows: &[&Row]) -> impl Iterator<Item = String> {
-    describe_failures(rows)
-        .or_else(|| describe_worst_availability(rows))
-        .into_iter()
-        .chain(describe_conflicts(rows))
+    let on_service = match describe_failures(rows) {
+        None => describe_worst_availability(rows),
+        sentence => sentence.filter(|_| !has_failed(rows)),
+    };
+    on_service.into_iter().chain(describe_conflicts(rows))
+}
+
+fn has_failed(rows: &[&Row]) -> bool {
+    rows.iter().any(|row| row.summary.verdict != Verdict::Ok)
 }
 
 /// Describes the failed writes and diverged nodes, summed over all rows. The report's notes name the affected rows.

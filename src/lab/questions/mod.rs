@@ -5,8 +5,8 @@
 //! A report has one `Row` per configuration, which contains its repeated runs. A `Parameter` is something in which rows
 //! can differ, such as the cluster size with `--nodes 3,5`.
 //!
-//! An answer has at most three sentences of 30 words, and one more for each further parameter that the user varied. It
-//! reports the measured rows even where they contradict the textbook result.
+//! An answer has at most three sentences of about 30 words, one picture and two notes (see `notes`). It reports the
+//! measured rows even where they contradict the textbook result.
 //!
 //! The module `choice` selects the question that fits a report's rows, and `throughput` does so for `--peak`. Rows that
 //! fit no question get the tables and charts of the module `topics`. If the user varied at most two parameters, the
@@ -20,10 +20,12 @@ mod gossip;
 mod layouts;
 mod losses;
 mod modes;
+pub(super) mod notes;
 mod operations;
 mod partition;
 mod pictures;
 mod reads;
+mod reasons;
 mod recovery;
 mod scale_out;
 mod scale_up;
@@ -160,14 +162,14 @@ impl Question {
     }
 }
 
-/// Capitalizes and joins sentences, after prefixing the first with `fixed_phrase`. That phrase names the fixed
-/// parameter values, as in "with 8 nodes", or is empty.
-fn paragraph(fixed_phrase: &str, mut sentences: Vec<String>) -> String {
-    if let Some(first) = sentences.first_mut().filter(|_| !fixed_phrase.is_empty()) {
+/// Capitalizes sentences, after prefixing the first with `fixed_phrase`. That phrase names the fixed parameter values,
+/// as in "with 8 nodes", or is empty. A sentence that has the phrase already does not get it again.
+fn with_fixed_phrase(fixed_phrase: &str, mut sentences: Vec<String>) -> Vec<String> {
+    if let Some(first) = sentences.first_mut().filter(|first| !first.contains(fixed_phrase)) {
         *first = format!("{fixed_phrase}, {first}");
     }
     sentences.iter_mut().filter_map(|it| it.get_mut(..1)).for_each(str::make_ascii_uppercase);
-    sentences.join(" ")
+    sentences
 }
 
 /// Returns the first eventual-mode row and the first strong-mode row.

@@ -1,17 +1,17 @@
-//! `compare modes`: the time for a write to reach all nodes in eventual and in strong mode, and the cost in stale reads
-//! and messages.
+//! `compare modes`: the time for a write to reach all nodes in eventual and in strong mode, the reasons for it, and the
+//! cost in stale reads.
 //!
 //! A `Row` is the repeated runs of one configuration. It is *complete* if every write was acknowledged and reached all
 //! live replicas. One row `beats` another in a metric if all of its runs had a lower value.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Experiment, Question, Study, first_row_per_mode};
-use crate::lab::format::{listed, multiple, times};
+use super::{Attach, Experiment, Question, Study, first_row_per_mode, reasons};
+use crate::lab::format::{listed, short};
 use crate::lab::summary::criteria::{
     AVAILABILITY, MESSAGES_PER_WRITE, STALE_READ_SHARE, TIME_TO_ALL, WRITE_LATENCY,
 };
 use crate::lab::summary::lists::Parameter;
-use crate::lab::summary::ranking::{beats, format_against, ratio, winner_and_loser};
+use crate::lab::summary::ranking::{beats, winner_and_loser};
 use crate::lab::summary::row::Row;
 
 /// Runs at a fixed request rate, and compares modes and gossip strategies. It can also measure a running cluster
@@ -44,7 +44,7 @@ pub(super) const TOPIC: Topic = Topic {
             &[AVAILABILITY, WRITE_LATENCY, TIME_TO_ALL, STALE_READ_SHARE]
         }
     },
-    plot: Plot::Bars,
+    plot: Plot::Recordings,
     note: "Issue to all is the time until the last node has a write. A stale read is one at another peer that misses \
         a write just acknowledged.",
 };
@@ -63,82 +63,63 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
         let shares = listed(per_mode, "and");
         return Some(vec![format!("the share of clients served within 1 s was {shares}.")]);
     }
-    let main_sentence = match modes[..] {
-        [eventual, strong] if eventual.totals.complete && strong.totals.complete => {
-            compare_modes(eventual, strong)
+    let (first, strong) = (*modes.first()?, modes.get(1));
+    let mut sentences = vec![describe_alone(first)];
+    sentences.extend(strong.map(|strong| match first.totals.complete && strong.totals.complete {
+        true => describe_difference(strong, first),
+        false => describe_alone(strong),
+    }));
+    let rounds_alone = rows.iter().find(|it| it.runs[0].result.relies_on_rounds());
+    sentences.extend(rounds_alone.filter(|_| first.summary.eager).map(|row| {
+        match row.totals.complete {
+            true => format!(
+                "rounds alone took {}{}.",
+                TIME_TO_ALL.formatted(row),
+                reasons::of(row, None)
+            ),
+            false => "rounds alone did not converge.".to_owned(),
         }
-        _ => {
-            let per_mode = modes.iter().map(|it| {
-                if it.totals.complete {
-                    format!(
-                        "{} mode reached all nodes in {}",
-                        it.mode_name(),
-                        TIME_TO_ALL.formatted(it)
-                    )
-                } else {
-                    format!("{} mode did not converge", it.mode_name())
-                }
-            });
-            listed(per_mode, "and") + "."
-        }
-    };
-    Some([main_sentence].into_iter().chain(describe_rounds_alone(&rows)).collect())
+    }));
+    Some(sentences)
 }
 
 fn are_all_served_in_time(rows: &[&Row]) -> bool {
     rows.iter().all(|row| AVAILABILITY.value(row) == Some(100.0))
 }
 
-/// Says which mode reached all nodes sooner, and what that mode paid in stale reads or else in messages.
-fn compare_modes(eventual: &Row, strong: &Row) -> String {
-    let Some([fast, slow]) = winner_and_loser(TIME_TO_ALL, eventual, strong) else {
-        let (figures, tradeoff) =
-            (format_against(TIME_TO_ALL, eventual, strong), stale_reads_clause(eventual, strong));
-        let tradeoff = tradeoff.unwrap_or_default();
-        return format!("eventual mode was not clearly faster than strong ({figures}){tradeoff}.");
-    };
-    let factor = ratio(TIME_TO_ALL, slow, fast).map(|it| times(it) + " ").unwrap_or_default();
-    let message_factor =
-        ratio(MESSAGES_PER_WRITE, fast, slow).filter(|_| beats(MESSAGES_PER_WRITE, slow, fast));
-    let messages_clause = message_factor.map(|it| format!(", but took {} the messages", times(it)));
-    let tradeoff = stale_reads_clause(fast, slow).or(messages_clause);
-    format!(
-        "{} mode reached all nodes {factor}sooner than {} ({}){}.",
-        fast.mode_name(),
-        slow.mode_name(),
-        format_against(TIME_TO_ALL, fast, slow),
-        tradeoff.unwrap_or_default()
-    )
-}
-
-/// Returns a clause on the stale reads of `row`, if it clearly has more of them than `other`.
-fn stale_reads_clause(row: &Row, other: &Row) -> Option<String> {
-    let share = if STALE_READ_SHARE.value(row)? < 100.0 {
-        STALE_READ_SHARE.formatted(row) + " of "
+fn describe_alone(row: &Row) -> String {
+    let means = if row.runs[0].result.relies_on_rounds() { "with rounds alone, " } else { "" };
+    let (mode, time) = (row.mode_name(), TIME_TO_ALL.formatted(row));
+    if row.totals.complete {
+        format!("{means}{mode} mode reached all nodes in {time}{}.", reasons::of(row, None))
     } else {
-        String::new()
-    };
-    beats(STALE_READ_SHARE, other, row)
-        .then(|| format!(", but {share}reads right after a write were stale"))
+        format!("{means}{mode} mode did not converge.")
+    }
 }
 
-/// Returns a sentence on eventual mode without eager push, if that was measured. `rows` must have those with eager push
-/// first.
-fn describe_rounds_alone(rows: &[&Row]) -> Option<String> {
-    let mut eventual = rows.iter().filter(|it| !it.is_strong());
-    let eager = eventual.next()?;
-    if !eager.summary.eager {
-        return Some(
-            "eventual mode ran with periodic rounds alone, without eager push.".to_owned(),
-        );
-    }
-    let rounds_alone = eventual.next()?;
-    let factor = multiple(ratio(MESSAGES_PER_WRITE, rounds_alone, eager)?);
-    let messages = winner_and_loser(MESSAGES_PER_WRITE, rounds_alone, eager)
-        .map(|_| format!(", with {factor} the messages"));
-    Some(format!(
-        "rounds alone took {}{}.",
-        TIME_TO_ALL.formatted(rounds_alone),
-        messages.unwrap_or_default()
-    ))
+/// Says how much longer strong mode took than eventual mode, why, and what it did about stale reads.
+fn describe_difference(strong: &Row, eventual: &Row) -> String {
+    let [strong_ms, eventual_ms] =
+        [strong, eventual].map(|it| TIME_TO_ALL.value(it).unwrap_or(0.0));
+    let time = TIME_TO_ALL.formatted(strong);
+    let (comparison, base) = match winner_and_loser(TIME_TO_ALL, eventual, strong) {
+        Some([_, loser]) if loser.is_strong() => {
+            (format!("{} ms more", short(strong_ms - eventual_ms)), Some(eventual))
+        }
+        Some(_) => (format!("only {time}"), None),
+        None => (format!("about as long, {time}"), None),
+    };
+    let stale_reads = beats(STALE_READ_SHARE, strong, eventual).then(|| {
+        let [fewer, more] = [strong, eventual].map(|it| STALE_READ_SHARE.formatted(it));
+        let but = if comparison.starts_with("only") { "and" } else { "but" };
+        match STALE_READ_SHARE.value(strong) {
+            Some(0.0) => format!(", {but} had no stale reads (eventual: {more})"),
+            _ => format!(", {but} had fewer stale reads ({fewer} against {more})"),
+        }
+    });
+    format!(
+        "strong mode took {comparison}{}{}.",
+        reasons::of(strong, base),
+        stale_reads.unwrap_or_default()
+    )
 }

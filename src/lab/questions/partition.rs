@@ -3,7 +3,7 @@
 
 use super::view::{Plot, Topic};
 use super::{Attach, Experiment, Question, Study, first_row_per_mode};
-use crate::lab::format::listed;
+use crate::lab::format::{listed, short};
 use crate::lab::results::statistics::Spread;
 use crate::lab::summary::criteria::{AVAILABILITY, LONGEST_WAIT, Metric, metric};
 use crate::lab::summary::lists::Parameter;
@@ -27,7 +27,7 @@ const TOPIC: Topic = Topic {
     title: "Who can write during a partition, and what is lost?",
     includes_row: |row, _| row.runs.iter().all(|it| it.detail.cut_writers.is_some()),
     columns: |_| &[WRITABLE_NODES, AVAILABILITY, LONGEST_WAIT],
-    plot: Plot::Bars,
+    plot: Plot::Recordings,
     note: "A node can write if it acknowledges most of its writes while the cut lasts. A profile without a partition gets one \
         between its even and odd nodes, from 1 s to 4 s.",
 };
@@ -41,8 +41,8 @@ const WRITABLE_NODES: Metric = metric("Writing in the cut", "node", |row| {
     Spread::of(&Vec::from_iter(per_run))
 });
 
-/// Returns the sentences of the report's answer: for each mode, the nodes that could write, and the acknowledged writes
-/// that were lost or discarded by conflicts.
+/// Returns the sentences of the report's answer: for each mode, the nodes that could write, what became of the other
+/// writes, and the acknowledged writes that were lost or discarded by conflicts.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let modes = Vec::from_iter(first_row_per_mode(rows).into_iter().flatten());
     let writers = modes.iter().filter_map(|row| {
@@ -55,18 +55,41 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
             row.mode_name()
         ))
     });
+    let mut sentences =
+        vec![format!("during the cut, clients could write at {}.", listed(writers, "and"))];
+    let held_up = modes.iter().filter(|row| AVAILABILITY.value(row) < Some(100.0));
+    sentences.extend(
+        held_up
+            .map(|row| {
+                let (refused, all) =
+                    (row.unacknowledged_writes(), row.sum_over_runs(|it| it.writes));
+                let waits = row
+                    .runs
+                    .iter()
+                    .filter_map(|run| Some(run.detail.fault_timeline.as_ref()?.longest_wait_ms));
+                let longest = (LONGEST_WAIT.spread_of)(row).median.or(waits.reduce(f64::max));
+                let waited = longest.map(|ms| format!("waited up to {} ms", short(ms)));
+                let refused = (refused > 0).then(|| format!("were refused ({refused} of {all})"));
+                format!(
+                    "in {} mode, the others' writes {}.",
+                    row.mode_name(),
+                    listed(waited.into_iter().chain(refused), "or")
+                )
+            })
+            .take(1),
+    );
     let losses = modes.iter().map(|row| {
+        let (mode, acked) =
+            (row.mode_name(), counted(row.sum_over_runs(|it| it.acked), "acknowledged write"));
         match row.sum_over_runs(|it| it.lost.saturating_add(it.conflicts as usize)) {
-            0 => format!("{} mode had lost none", row.mode_name()),
-            count => format!("{} mode had discarded {count}", row.mode_name()),
+            0 => format!("{mode} mode had lost none of {acked}"),
+            count => format!("{mode} mode had discarded {count} of {acked}"),
         }
     });
-    Some(vec![
-        format!("during the cut, clients could write at {}.", listed(writers, "and")),
-        format!(
-            "of the acknowledged writes of {}, {}.",
-            counted(modes.first()?.runs.len(), "run"),
-            listed(losses, "and")
-        ),
-    ])
+    sentences.push(format!(
+        "after {}, {}.",
+        counted(modes.first()?.runs.len(), "run"),
+        listed(losses, "and")
+    ));
+    Some(sentences)
 }

@@ -33,7 +33,7 @@ pub(super) const QUESTION: Question = Question {
 /// The smallest value that counts as a picture. A smaller one's time is mostly latency.
 const PICTURE_BYTES_MIN: usize = 10_000;
 
-/// The report's table and chart. The calculated times appear only if the writer's port has a known limit.
+/// The report's table and chart. The calculated times appear only if the writer's port or a downlink has a known limit.
 const TOPIC: Topic = Topic {
     title: "How soon do all peers have a picture?",
     includes_row: |row, _| {
@@ -51,8 +51,8 @@ const TOPIC: Topic = Topic {
         }
     },
     plot: Plot::VersusCalculated(TIME_TO_ALL, &[ONE_COPY_TIME, SINGLE_SENDER_TIME]),
-    note: "The limit is the time of one copy through the writer's port. One sender that serves everybody takes that time for \
-        each receiver. On a switch, Quorumor's receivers pass the pieces of a large value on to each other.",
+    note: "The limit is the time of one copy through the writer's port or the slowest downlink. One sender that serves \
+        everybody needs its port for each receiver. On a switch, Quorumor's receivers pass the pieces of a large value on to each other.",
 };
 
 /// The variant for `--attach`. A running cluster has one size, and its port rates are unknown.
@@ -93,15 +93,21 @@ fn receiver_count(row: &Row) -> usize {
     row.summary.nodes.saturating_sub(row.totals.conditions.down).saturating_sub(1)
 }
 
-/// Returns the time in ms to send this many copies of the value through the writer's port.
+/// Returns the time in ms to send this many copies of the value through the writer's port, or one copy through the
+/// slowest downlink if that takes longer.
 fn transmit_time(row: &Row, copies: usize) -> Spread {
-    let bits = 8.0 * row.runs[0].result.value_bytes as f64 * copies as f64;
+    let copy_ms = |mbit: f64| 8.0 * row.runs[0].result.value_bytes as f64 / mbit / 1e3;
     let times = row.runs.iter().map(|run| {
         let measures = &run.detail.measures;
+        let port_mbit = measures.port_mbit.filter(|_| !measures.writer_port_unlimited);
+        let sending = port_mbit.map(|mbit| copies as f64 * copy_ms(mbit));
+        let receiving = run.detail.downlink_mbit.map(|mbit| copies.min(1) as f64 * copy_ms(mbit));
         // On a shared medium, the ports are not the limit.
-        let is_port_limited = measures.medium_percent.is_none() && !measures.writer_port_unlimited;
-        let port_mbit = measures.port_mbit.filter(|_| is_port_limited)?;
-        Some(bits / port_mbit / 1e3)
+        sending
+            .into_iter()
+            .chain(receiving)
+            .reduce(f64::max)
+            .filter(|_| measures.medium_percent.is_none())
     });
     Spread::of(&Vec::from_iter(times))
 }

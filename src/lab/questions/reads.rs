@@ -42,9 +42,9 @@ const TOPIC: Topic = Topic {
 /// Returns the sentences of the report's answer: the read latency of each row, and where reads were stale.
 fn answer(all: &[&Row]) -> Option<Vec<String>> {
     let compares_read_locations = Parameter::ReadAt.values(all).len() > 1;
-    // Eventual mode always reads locally, so only strong-mode rows can compare locations.
-    let rows =
-        Vec::from_iter(all.iter().copied().filter(|it| it.is_strong() || !compares_read_locations));
+    // Eventual mode always reads locally, so it has one row, which goes last.
+    let mut rows = all.to_vec();
+    rows.sort_by_key(|row| compares_read_locations && !row.is_strong());
     let location_or_mode =
         |row: &Row| match row.totals.conditions.read_at.filter(|_| row.is_strong()) {
             Some(place) => place.phrase().to_owned(),
@@ -59,8 +59,13 @@ fn answer(all: &[&Row]) -> Option<Vec<String>> {
         ),
         None => format!("without an answer {}", location_or_mode(row)),
     });
+    let mut latency_phrases = Vec::from_iter(latency_phrases);
+    let strong_count =
+        rows.iter().filter(|row| row.is_strong() || !compares_read_locations).count();
+    let in_eventual_mode = latency_phrases.split_off(strong_count);
     let subject = if compares_read_locations { "in strong mode, a read" } else { "a read" };
     let mut sentences = vec![format!("{subject} waited {}.", listed(latency_phrases, "and"))];
+    sentences.extend(in_eventual_mode.first().map(|phrase| format!("it waited {phrase}.")));
     let stale_rows = rows.iter().filter(|row| STALE_READ_SHARE.value(row) > Some(0.0));
     let stale_phrases = Vec::from_iter(
         stale_rows

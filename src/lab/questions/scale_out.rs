@@ -14,7 +14,7 @@ use crate::text::counted;
 /// Measures peak throughput at several cluster sizes. It cannot measure a running cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "scale-out",
-    default_flags: "--peak --nodes=1,3,6 --shards=12 --replicas=1 --workload=ycsb-c,ycsb-a --runs=3 --quick",
+    default_flags: "--peak --nodes=1,3,6 --shards=12 --workload=ycsb-c,ycsb-a --runs=3 --quick",
     attach: Attach::Unsupported {
         reason: "it starts clusters of other sizes, under full load",
         replay_flags: "",
@@ -29,50 +29,68 @@ pub(super) const QUESTION: Question = Question {
     }),
 };
 
-/// Returns the sentences of the report's answer, which compare the largest cluster with the smallest: for reads, and
-/// for a workload with writes. Returns `None` with fewer than two sizes, or if no two rows are comparable.
+/// Returns the sentences of the report's answer, which compare the largest cluster with the smallest: for reads, for a
+/// workload with writes, and for that workload with plain clients. Returns `None` with fewer than two sizes, or if no
+/// two rows are comparable.
 fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
     let sizes = || rows.iter().map(|it| it.setup.nodes);
     let (fewest, most) = sizes().min().zip(sizes().max()).filter(|(min, max)| min < max)?;
     // Use the projected rates only if all rows have them, so that no ratio mixes the two kinds.
     let is_projected = rows.iter().all(|it| it.projected.median.is_some());
-    let rate = |workload, scheme, nodes| {
-        let mut same_workload = rows.iter().filter(|it| it.setup.workload == workload);
-        let row =
-            same_workload.find(|it| (it.setup.layout.scheme, it.setup.nodes) == (scheme, nodes))?;
-        Some(if is_projected { row.projected } else { row.measured })
+    let rate = |row: &Row| if is_projected { row.projected } else { row.measured };
+    let find = |workload, scheme, nodes, plain_clients| {
+        rows.iter().copied().find(|Row { setup, .. }| {
+            (setup.workload, setup.layout.scheme, setup.nodes, setup.plain_clients)
+                == (workload, scheme, nodes, plain_clients)
+        })
     };
-    // Each scheme (replicated or partitioned) comes with its name in the sentence.
-    let describe_workload = |workload: Mix, schemes: &[(Scheme, &str)]| {
-        let speedups = Vec::from_iter(schemes.iter().filter_map(|(scheme, name)| {
+    let speedups = |workload: Mix, schemes: &[Scheme], plain_clients| {
+        let phrases = Vec::from_iter(schemes.iter().filter_map(|&scheme| {
             // Nobody would shard a single node, so if the smallest cluster has one node, compare with its unpartitioned
             // layout.
-            let base =
-                rate(workload, if fewest == 1 { Scheme::Replicated } else { *scheme }, fewest)?;
-            Some(format!("{} with {name}", speedup_phrase(rate(workload, *scheme, most)?, base)?))
+            let base_scheme = if fewest == 1 { Scheme::Replicated } else { scheme };
+            let base = find(workload, base_scheme, fewest, plain_clients);
+            let base = base.or(find(workload, base_scheme, fewest, false))?;
+            let row = find(workload, scheme, most, plain_clients)?;
+            let layout = match scheme {
+                Scheme::Replicated => "replicas".to_owned(),
+                Scheme::Partitioned => "single-copy shards".to_owned(),
+                Scheme::Both => format!("{} copies of each shard", row.setup.layout.replicas),
+            };
+            Some(format!("{} with {layout}", speedup_phrase(rate(row), rate(base))?))
         }));
-        if speedups.is_empty() {
-            return None;
-        }
-        let verb = if is_projected { "would be" } else { "were" };
-        let (load, all_speedups) = (workload.phrase(), listed(speedups, "and"));
-        Some(format!("{load}, {most} nodes in place of {fewest} {verb} {all_speedups}."))
+        (!phrases.is_empty()).then(|| listed(phrases, "and"))
     };
-    let shards = (Scheme::Partitioned, "single-copy shards");
-    let replicas = (Scheme::Replicated, "replicas");
-    // YCSB C only reads, and any replica can serve a read, so its sentence is about replicas alone.
-    let mut sentences = Vec::from_iter(describe_workload(Mix::YcsbC, &[replicas]));
-    // YCSB A has 50 % writes, and B has 5 %. The first that was measured gets a sentence.
-    let mut with_writes = [Mix::YcsbA, Mix::YcsbB].into_iter();
-    sentences.extend(with_writes.find_map(|it| describe_workload(it, &[shards, replicas])));
-    if sentences.is_empty() {
-        return None;
-    }
-    let cores = counted(cores, "core");
-    sentences.push(if is_projected {
-        format!("that is projected for a machine per node, since here all shared {cores}.")
+    let (verb, machines) = if is_projected {
+        ("would be", "given a machine each".to_owned())
     } else {
-        format!("all nodes shared {cores}, so more of them need not be faster.")
-    });
-    Some(sentences)
+        ("were", format!("on {}", counted(cores, "shared core")))
+    };
+    // Only the first sentence describes the clusters.
+    let mut is_first = true;
+    let mut sentence = |opening: String, speedups: String| match std::mem::take(&mut is_first) {
+        true => {
+            format!("{opening}, {most} nodes in place of {fewest} {verb} {speedups}, {machines}.")
+        }
+        false => format!("{opening}, they {verb} {speedups}."),
+    };
+    // YCSB C only reads, and any replica can serve a read, so its sentence is about replicas alone.
+    let for_reads = speedups(Mix::YcsbC, &[Scheme::Replicated], false);
+    let mut sentences = Vec::from_iter(for_reads.map(|it| sentence(Mix::YcsbC.phrase(), it)));
+    // YCSB A has 50 % writes, and B has 5 %. The first that was measured gets the other sentences.
+    let schemes = [Scheme::Partitioned, Scheme::Both, Scheme::Replicated];
+    let mut with_writes = [Mix::YcsbA, Mix::YcsbB].into_iter();
+    if let Some((workload, all)) =
+        with_writes.find_map(|it| Some((it, speedups(it, &schemes, false)?)))
+    {
+        sentences.push(sentence(workload.phrase(), all));
+        let has_shards = rows.iter().any(|it| it.setup.layout.replicas < it.setup.nodes);
+        sentences.extend(match speedups(workload, &schemes, true) {
+            Some(plain) => Some(format!(
+                "that takes clients that know the slots: with plain clients, they {verb} {plain}."
+            )),
+            None => has_shards.then(|| "that takes clients that know the slots.".to_owned()),
+        });
+    }
+    (!sentences.is_empty()).then_some(sentences)
 }

@@ -17,14 +17,19 @@ use crate::text::counted;
 
 /// Returns the answer's sentences. An incomplete row could look fast, so it is mentioned but not ranked.
 pub(super) fn answer(parameter: Parameter, rows: &[&Row]) -> Vec<String> {
-    let incomplete_rows = rows.iter().filter(|row| !row.totals.complete);
-    let mut phrases = incomplete_rows.filter_map(|row| value_phrase(parameter, row));
+    let incomplete_rows = Vec::from_iter(rows.iter().filter(|row| !row.totals.complete));
+    let has_only_refusals = incomplete_rows.iter().all(|row| row.has_correct_refusals());
+    let (what, conjunction) = if has_only_refusals {
+        ("refused requests", "and")
+    } else {
+        ("did not finish its work", "nor")
+    };
+    let mut phrases = incomplete_rows.iter().filter_map(|row| value_phrase(parameter, row));
     let incomplete = phrases.next().map(|first| match phrases.count() {
-        0 => format!("the cluster did not finish its work {first}."),
-        more => format!(
-            "the cluster did not finish its work {first}, nor in {}.",
-            counted(more, "other row")
-        ),
+        0 => format!("the cluster {what} {first}."),
+        more => {
+            format!("the cluster {what} {first}, {conjunction} in {}.", counted(more, "other row"))
+        }
     });
     compare_extremes(parameter, rows).into_iter().chain(incomplete).collect()
 }

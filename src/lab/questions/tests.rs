@@ -39,13 +39,11 @@ fn noisy_runs(seed: u64, base: &Value, rows: &[Value]) -> Vec<Value> {
     all
 }
 
-/// Checks that the answer is `expected`, and that it has at most three sentences of 30 words. The remark on failed
-/// writes does not count towards that limit.
+/// Checks that the answer is `expected`, and that it has at most three sentences of 30 words.
 #[track_caller]
 fn assert_short_and_equal(text: &str, expected: &str) {
     assert_eq!(text, expected);
-    let answer = text.split(" Over all runs").next().unwrap();
-    let word_counts = Vec::from_iter(answer.split(". ").map(|it| it.split(' ').count()));
+    let word_counts = Vec::from_iter(text.split(". ").map(|it| it.split(' ').count()));
     assert!(word_counts.len() <= 3 && word_counts.iter().all(|it| *it <= 30), "{word_counts:?}");
 }
 
@@ -87,18 +85,18 @@ fn modes_names_the_faster_mode_and_what_it_costs() {
     };
     check(
         &[rows(10), vec![json!({"eager": false, "ms": 150, "messages_per_write": 1})]].concat(),
-        "Eventual mode reached all nodes 3.0 times sooner than strong (10.0 against 30.0 ms), but 80.0 % of reads \
-         right after a write were stale. Rounds alone took 150 ms, with a quarter of the messages.",
+        "Eventual mode reached all nodes in 10.0 ms. Strong mode took 20.0 ms more, but had no stale reads (eventual: \
+         80.0 %). Rounds alone took 150 ms.",
     );
     check(
         &rows(60),
-        "Strong mode reached all nodes 2.0 times sooner than eventual (30.0 against 60.0 ms), but took 3.0 times the \
-         messages.",
+        "Eventual mode reached all nodes in 60.0 ms. Strong mode took only 30.0 ms, and had no stale reads (eventual: \
+         80.0 %).",
     );
     check(
         &rows(30),
-        "Eventual mode was not clearly faster than strong (30.0 against 30.0 ms), but 80.0 % of reads right after a \
-         write were stale.",
+        "Eventual mode reached all nodes in 30.0 ms. Strong mode took about as long, 30.0 ms, but had no stale reads \
+         (eventual: 80.0 %).",
     );
     check(
         &[json!({}), strong(json!({"ms": 1, "acked": 150, "available_percent": 75}))],
@@ -114,8 +112,7 @@ fn rows_that_cannot_answer_a_question_get_another_answer() {
     check_named(
         Some("clocks"),
         &[json!({"eager": false})],
-        "These rows cannot answer `clocks`. Eventual mode reached all nodes in 10.0 ms. Eventual mode ran with \
-         periodic rounds alone, without eager push.",
+        "These rows cannot answer `clocks`. With rounds alone, eventual mode reached all nodes in 10.0 ms.",
     );
     check(
         &[3, 5].map(|it| strong(json!({"nodes": it, "voters_wanted": it, "ms": 100 * it}))),
@@ -189,7 +186,7 @@ fn voters_reports_the_failures_survived_and_any_contradiction_of_theory() {
     check(
         &rows(&[(3, 2, 2), (5, 1, 2)]),
         "3 and 5 voters survived at least 2 and 1 failures. 5 voters stopped at 2 failures. Unless --deadline was too short, \
-         that contradicts the rule that 2f+1 voters survive f failures. Over all runs, 600 writes got no acknowledgement.",
+         that contradicts the rule that 2f+1 voters survive f failures.",
     );
 }
 
@@ -446,16 +443,23 @@ fn scale_out_prefers_projected_rates_to_measured_ones() {
     ];
     check_peak(
         &rows,
-        "For reads, 6 nodes in place of 1 would be 5.0 times as fast with replicas. At 50 % writes, 6 nodes in place \
-         of 1 would be 3.5 times as fast with single-copy shards and 2.5 times slower with replicas. That is projected for a \
-         machine per node, since here all shared 2 cores.",
+        "For reads, 6 nodes in place of 1 would be 5.0 times as fast with replicas, given a machine each. At 50 % \
+         writes, they would be 3.5 times as fast with single-copy shards and 2.5 times slower with replicas. That takes \
+         clients that know the slots.",
+    );
+    let plain = json!({"plain_clients": true, "projected_ops_per_second": 750});
+    check_peak(
+        &[&rows[2..], &[merged(&[&rows[5], &plain])]].concat(),
+        "At 50 % writes, 6 nodes in place of 1 would be 3.5 times as fast with single-copy shards and 2.5 times slower \
+         with replicas, given a machine each. That takes clients that know the slots: with plain clients, they would \
+         be 1.5 times as fast with single-copy shards.",
     );
     rows.iter_mut().for_each(|it| it["projected_ops_per_second"] = Value::Null);
     check_peak(
         &rows,
-        "For reads, 6 nodes in place of 1 were 1.5 times slower with replicas. At 50 % writes, 6 nodes in place of 1 \
-         were not clearly faster with single-copy shards and 4.0 times slower with replicas. All nodes shared 2 cores, so more of \
-         them need not be faster.",
+        "For reads, 6 nodes in place of 1 were 1.5 times slower with replicas, on 2 shared cores. At 50 % writes, they \
+         were not clearly faster with single-copy shards and 4.0 times slower with replicas. That takes clients that \
+         know the slots.",
     );
 }
 
@@ -466,19 +470,20 @@ fn scale_out_compares_cluster_sizes_within_one_layout() {
     let rows = [("replicated", 2, 100), ("partitioned", 2, 300), ("partitioned", 3, 450)];
     check_peak(
         &rows.map(|(layout, nodes, rate)| peak_row("ycsb-a", layout, [nodes, 1, rate, 0])),
-        "At 50 % writes, 3 nodes in place of 2 were 1.5 times as fast with single-copy shards. All nodes shared 2 \
-         cores, so more of them need not be faster.",
+        "At 50 % writes, 3 nodes in place of 2 were 1.5 times as fast with single-copy shards, on 2 shared cores. That \
+         takes clients that know the slots.",
     );
 }
 
 #[test]
-fn a_peak_report_warns_of_a_busy_machine_and_has_no_answer_if_replicas_differ() {
+fn a_peak_report_has_no_answer_on_a_busy_machine_or_if_replicas_differ() {
     let mut rows = [("ycsb-a", 400), ("ycsb-c", 1_000)]
         .map(|(workload, rate)| peak_row(workload, "replicated", [1, 1, rate, 0]));
     let ratio = "On 2 shared cores, compared with ycsb-a, ycsb-c was 2.5 times as fast (1,000 against 400 requests per second).";
-    for (others, warns) in [(5, false), (45, true)] {
+    let no_verdict = "None, because other processes saturated the machine.";
+    for (others, answer) in [(5, ratio), (45, no_verdict)] {
         rows[0]["others_percent"] = others.into();
-        assert_eq!(check_peak(&rows, ratio).contains("machine saturated"), warns);
+        assert_eq!(check_peak(&rows, answer).contains("machine saturated"), answer == no_verdict);
     }
     rows[0]["replicas_equal"] = false.into();
     let no_result = "None, because the replicas did not converge in time after ycsb-a on 1 node (eventual, replicated, 1 thread).";

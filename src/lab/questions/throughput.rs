@@ -4,7 +4,7 @@
 //! A `Row` is the repeated runs of one `Setup`: a mode, workload, layout, cluster size and number of threads. The user
 //! may name a question. Otherwise the report answers the first question that fits its rows.
 
-use super::{Experiment, LECTURE, Question, paragraph};
+use super::{Experiment, LECTURE, Question, with_fixed_phrase};
 use crate::lab::format::{grouped, times};
 use crate::lab::plan::peak::Setup;
 use crate::lab::results::statistics::{Spread, ratio};
@@ -34,8 +34,8 @@ const FALLBACK: PeakStudy = PeakStudy {
 };
 
 /// Returns the study that fits the report, and its answer. It tries the question that the user named, then every
-/// question (`LECTURE` lists them all), and then `FALLBACK`. If the comparison failed or some replicas did not
-/// converge, the answer says only that.
+/// question (`LECTURE` lists them all), and then `FALLBACK`. If the comparison failed, some replicas did not
+/// converge or the machine was saturated, the answer says only that.
 pub(in crate::lab) fn choose_and_answer(
     report: &Report,
     rows: &[Row],
@@ -50,7 +50,7 @@ pub(in crate::lab) fn choose_and_answer(
             return None;
         }
         let scope = if omits_rows { scope.as_str() } else { "" };
-        Some((study, paragraph(scope, (study.answer)(&in_scope, report.cores)?)))
+        Some((study, with_fixed_phrase(scope, (study.answer)(&in_scope, report.cores)?).join(" ")))
     };
     let study_of = |question: &'static Question| match &question.experiment {
         Experiment::PeakThroughput(study) => Some(study),
@@ -67,6 +67,7 @@ pub(in crate::lab) fn choose_and_answer(
     let problem = match (&report.error, rows.iter().find(|it| !it.has_converged)) {
         (Some(error), _) => format!("the comparison is incomplete: {}", printable(error)),
         (_, Some(row)) => format!("the replicas did not converge in time after {}", row.setup),
+        _ if report.is_saturated() => "other processes saturated the machine".to_owned(),
         _ => return (study, answer),
     };
     (study, format!("None, because {problem}."))

@@ -29,7 +29,9 @@ pub(in crate::lab) struct Topic {
 pub(in crate::lab) enum Plot {
     /// A bar for each cell of the table.
     Bars,
-    /// The bars, and a chart of the write latency over the course of a run.
+    /// A recorded write in each mode, or else the machines during a fault. Without either, the bars.
+    Recordings,
+    /// The machines during a fault, the bars, and a chart of the write latency over the course of a run.
     BarsWithLatencyTimeline,
     /// A chart for each metric, against a swept numeric parameter.
     Curves(Swept, &'static [Metric]),
@@ -58,7 +60,7 @@ impl Topic {
         match self.plot {
             Plot::Curves(axis, _) => Some(axis),
             Plot::VersusCalculated(..) => Some(Swept::Nodes),
-            Plot::Bars | Plot::BarsWithLatencyTimeline => None,
+            Plot::Bars | Plot::Recordings | Plot::BarsWithLatencyTimeline => None,
         }
     }
 }

@@ -6,10 +6,12 @@
 //! some nodes.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::lab::plan::config::Configuration;
 use crate::lab::plan::point::Point;
 use crate::lab::results::record::{History, Observed};
 use crate::lab::results::result::rounded;
@@ -53,8 +55,8 @@ pub(in crate::lab) struct Measures {
     /// The latency that all links have. `None` unless the run meets the assumptions of the theory, such as equal links
     /// and no failures.
     pub(in crate::lab) latency_ms: Option<f64>,
-    /// The bytes of all messages, as a percentage of what a shared medium can carry while the load runs. A load shorter
-    /// than a second counts as one second.
+    /// The bytes that cross a shared medium, as a percentage of what it can carry while the load runs. All links count
+    /// as equally busy, and a load shorter than a second as one second. `None` if no node uses a medium.
     pub(in crate::lab) medium_percent: Option<f64>,
     /// The rate of the writer's port in Mbit/s, as the median over all writes. If that is unlimited, the lowest rate of
     /// any port in the profile.
@@ -96,6 +98,31 @@ pub(super) fn count_writers_in_cut(point: &Point, history: &History) -> Option<[
     }
     (!balances.is_empty())
         .then(|| [balances.values().filter(|it| **it > 0).count(), balances.len()])
+}
+
+/// Returns the rate of the slowest downlink that the median write has to pass, if the profile limits one.
+pub(super) fn slowest_downlink_mbit(
+    point: &Point,
+    history: &History,
+    observed: &Observed,
+) -> Option<f64> {
+    let downlinks = &point.configuration.profile.downlinks;
+    let mut rates =
+        Vec::from_iter(history.arrivals_by_node.iter().filter_map(|(node, _)| {
+            Some((downlinks.rate(observed.profile_number(*node))?, *node))
+        }));
+    rates.sort_unstable();
+    // A node's own writes do not pass its downlink.
+    let passes_most_writes = |node: usize| {
+        2 * history.writes.iter().filter(|it| it.planned.node == node).count()
+            < history.writes.len()
+    };
+    rates.into_iter().find(|(_, node)| passes_most_writes(*node)).map(|(rate, _)| mbit(rate))
+}
+
+/// Converts a profile's rate, which is in bytes per second.
+fn mbit(rate: NonZeroU64) -> f64 {
+    rate.get() as f64 * 8.0 / 1e6
 }
 
 impl Measures {
@@ -143,39 +170,25 @@ impl Measures {
 
     /// Records how much of a shared medium's capacity the run used.
     fn record_medium_load(&mut self, point: &Point, observed: &Observed) {
-        let capacity_bytes = point
-            .configuration
-            .profile
-            .medium
-            .map(|it| it.get() as f64 * point.config.issuing().as_secs_f64().max(1.0));
-        self.medium_percent =
-            capacity_bytes.map(|it| (100.0 * observed.costs.bytes as f64 / it).round());
+        let Configuration { profile, nodes, .. } = &point.configuration;
+        let (crossings, seconds) =
+            (profile.mean_crossings(*nodes), point.config.issuing().as_secs_f64().max(1.0));
+        self.medium_percent = profile.medium.filter(|_| crossings > 0.0).map(|rate| {
+            (100.0 * crossings * observed.costs.bytes as f64 / (rate.get() as f64 * seconds))
+                .round()
+        });
     }
 
     /// Records the median rate of the writers' ports, or the lowest rate of any port if that median is unlimited.
     fn record_port_rate(&mut self, point: &Point, history: &History, observed: &Observed) {
-        // The profile and the cluster index their nodes differently. The profile's node 0 is the primary at the start
-        // of the load, which `observed.node_names` calls `n1`. If that is the cluster's node 2, then 0 and 2 swap
-        // indexes, and all other nodes keep theirs.
-        let first_primary = observed.node_names.iter().position(|it| it == "n1").unwrap_or(0);
-        let profile_index = |node| {
-            if node == 0 {
-                first_primary
-            } else if node == first_primary {
-                0
-            } else {
-                node
-            }
-        };
         let ports = &point.configuration.profile.ports;
         let mut rates = Vec::from_iter(
-            history.writes.iter().map(|it| ports.rate(profile_index(it.planned.node))),
+            history.writes.iter().map(|it| ports.rate(observed.profile_number(it.planned.node))),
         );
         // An unlimited port (`None`) sorts as the fastest.
-        rates.sort_unstable_by_key(|it| it.unwrap_or(std::num::NonZeroU64::MAX));
+        rates.sort_unstable_by_key(|it| it.unwrap_or(NonZeroU64::MAX));
         let port = rates.get(rates.len() / 2).copied().unwrap_or(ports.rate(0));
-        // A profile's rates are in bytes per second.
-        self.port_mbit = port.or(ports.lowest()).map(|it| it.get() as f64 * 8.0 / 1e6);
+        self.port_mbit = port.or(ports.lowest()).map(mbit);
         self.writer_port_unlimited = port.is_none() && self.port_mbit.is_some();
     }
 

@@ -18,7 +18,9 @@ use serde::{Deserialize, Serialize};
 use crate::lab::plan::point::{Conditions, Point};
 use crate::lab::plan::shape::Shape;
 use crate::lab::results::convergence::{ByStamp, Convergence};
+use crate::lab::results::explanation::Explanation;
 use crate::lab::results::extras::Measures;
+use crate::lab::results::faults::FaultTimeline;
 use crate::lab::results::footprint::{Footprint, PLOTTED_RUNS_MAX};
 use crate::lab::results::inversions::Inversions;
 use crate::lab::results::plots::Plots;
@@ -119,6 +121,15 @@ pub(crate) struct Detail {
     pub(in crate::lab) cut_writers: Option<[usize; 2]>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) dropouts: Vec<Dropout>,
+    /// Why the writes took their time. Present in the first run of a plain load without faults.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) explanation: Option<Explanation>,
+    /// Present in the first run of a load during which a node fails or the network is cut.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) fault_timeline: Option<FaultTimeline>,
+    /// The rate of the slowest downlink, if the profile limits one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) downlink_mbit: Option<f64>,
     /// The run's further settings, such as its faults, topology and workload.
     #[serde(flatten)]
     pub(in crate::lab) conditions: Conditions,
@@ -234,6 +245,9 @@ impl Run {
             stranded: None,
             cut_writers: super::extras::count_writers_in_cut(point, &history),
             dropouts: Vec::new(),
+            explanation: None,
+            fault_timeline: None,
+            downlink_mbit: super::extras::slowest_downlink_mbit(point, &history, &observed),
             conditions: conditions.clone(),
             measures: Measures::of_dissemination(point, &history, &observed, !is_unsharded),
         };

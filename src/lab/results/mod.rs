@@ -4,6 +4,7 @@
 //! - `record` collects the times of each write during a run, and evaluates them.
 //! - `result` has the stable JSON format of those results.
 //! - `extras` has the optional measurements that only some experiments produce.
+//! - `explanation` says why a run took its time, and `faults` what a failure or a partition did.
 //! - `finished` combines a run's result with everything else that was measured.
 //!
 //! Most other modules compute the one kind of figure that they are named after.
@@ -11,7 +12,9 @@
 pub mod availability;
 pub(crate) mod challenge;
 pub(super) mod convergence;
+pub(super) mod explanation;
 pub(super) mod extras;
+pub(super) mod faults;
 pub(crate) mod finished;
 pub(super) mod footprint;
 pub(super) mod hosts;

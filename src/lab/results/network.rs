@@ -16,6 +16,13 @@ pub(in crate::lab) const LOSS_DIFFERENCE: f64 = 3.0;
 /// be chance.
 const LOST_PINGS_BY_CHANCE: f64 = 3.0;
 
+/// A transfer has at most 1 MiB in flight, and takes some round trips to get there. If its rate times its round trip
+/// exceeds this many bytes, the round trip may have been its limit.
+const IN_FLIGHT_BYTES_MAX: f64 = 350e3;
+
+/// Converts Mbit/s times ms to bytes.
+const BYTES_PER_KILOBIT: f64 = 125.0;
+
 /// The measured network of a running cluster.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Network {
@@ -26,6 +33,9 @@ pub(crate) struct Network {
     pub(in crate::lab) medium_mbit: Option<f64>,
     /// A sentence for each member or pair that could not be measured.
     pub(crate) unmeasured: Vec<String>,
+    /// The names of the members that may or may not share a medium.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::lab) unsure_of_medium: Vec<String>,
 }
 
 /// The measurements of one member.
@@ -68,6 +78,13 @@ pub(in crate::lab) fn median(numbers: impl IntoIterator<Item = f64>) -> Option<f
     Spread::of_numbers(Vec::from_iter(numbers)).median
 }
 
+/// Like `median`, but of two middle numbers it returns the lower.
+pub(in crate::lab) fn lower_median(numbers: impl IntoIterator<Item = f64>) -> Option<f64> {
+    let mut numbers = Vec::from_iter(numbers);
+    numbers.sort_by(f64::total_cmp);
+    numbers.get(numbers.len().saturating_sub(1) / 2).copied()
+}
+
 /// Whether the round trip `one_ms` is significantly longer than `other_ms`.
 pub(in crate::lab) fn is_longer(one_ms: f64, other_ms: f64) -> bool {
     one_ms > other_ms * DIFFERENCE_FACTOR + DIFFERENCE_MS
@@ -80,6 +97,14 @@ fn links_differ(links: [(f64, f64); 2], loss_difference: f64) -> bool {
     is_longer(one_ms, other_ms)
         || is_longer(other_ms, one_ms)
         || (one_loss - other_loss).abs() > loss_difference + one_loss.min(other_loss)
+}
+
+impl Member {
+    /// Returns one of this member's rates, unless it is only a lower bound of what the link can carry.
+    pub(in crate::lab) fn link_rate(&self, measured_mbit: Option<f64>) -> Option<f64> {
+        measured_mbit
+            .filter(|mbit| mbit * self.round_trip_ms * BYTES_PER_KILOBIT <= IN_FLIGHT_BYTES_MAX)
+    }
 }
 
 impl Path {
@@ -95,6 +120,37 @@ impl Path {
 }
 
 impl Network {
+    /// Returns the path between two members, if it was measured.
+    pub(in crate::lab) fn path(&self, one: &Member, other: &Member) -> Option<Path> {
+        let is_pair = |Pair { names: [a, b], .. }: &&Pair| {
+            (a, b) == (&one.name, &other.name) || (b, a) == (&one.name, &other.name)
+        };
+        self.pairs.iter().find(is_pair).map(|pair| pair.path)
+    }
+
+    /// Estimates the pairs that have no direct link: their messages pass through the nearest member that both reach.
+    pub(in crate::lab) fn relayed_pairs(&self) -> Vec<Pair> {
+        let paths_from =
+            |one| Vec::from_iter(self.members.iter().map(|other| self.path(one, other)));
+        let paths = Vec::from_iter(self.members.iter().map(paths_from));
+        let pairs = (0..paths.len()).flat_map(|one| (0..one).map(move |other| (one, other)));
+        let relayed = pairs.filter(|&(one, other)| paths[one][other].is_none());
+        Vec::from_iter(relayed.filter_map(|(one, other)| {
+            let detours = paths[one].iter().zip(&paths[other]).filter_map(|(first, second)| {
+                let (first, second) = first.zip(*second)?;
+                Some(Path {
+                    round_trip_ms: first.round_trip_ms + second.round_trip_ms,
+                    shortest_ms: first.shortest_ms + second.shortest_ms,
+                    loss_percent: first.loss_percent + second.loss_percent
+                        - first.loss_percent * second.loss_percent / 100.0,
+                    packets: first.packets,
+                })
+            });
+            let path = detours.min_by(|a, b| a.round_trip_ms.total_cmp(&b.round_trip_ms))?;
+            Some(Pair { names: [other, one].map(|it| self.members[it].name.clone()), path })
+        }))
+    }
+
     /// Divides the members into groups, each a list of indexes into `members`. A member is compared with the first
     /// member of each group. It joins the first group where both have a similar round trip and loss, and both are
     /// wireless or both wired.

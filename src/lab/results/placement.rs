@@ -3,7 +3,7 @@
 //!
 //! `Hosts` gives access to the cluster's nodes, real or simulated, by their number.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::lab::results::availability::{Availability, Quorum, after_failures};
 use crate::lab::results::hosts::Hosts;
@@ -116,6 +116,21 @@ impl ShardNodes {
             .filter(|_| !self.voters.is_empty())
             .copied()
             .find(|node| hosts.with_shard(*node, self.id, is_primary) == Some(true))
+    }
+
+    /// Returns the node that most running voters take for the primary, even if it has failed. `numbers` has the number
+    /// of each node.
+    pub(in crate::lab) fn believed_primary(
+        &self,
+        hosts: &impl Hosts,
+        numbers: &BTreeMap<NodeId, usize>,
+    ) -> Option<usize> {
+        let beliefs = Vec::from_iter(self.voters.iter().filter_map(|node| {
+            hosts.with_shard(*node, self.id, |replica, _| replica.strong_status().primary)?
+        }));
+        let primary =
+            beliefs.iter().max_by_key(|id| beliefs.iter().filter(|it| it == id).count())?;
+        numbers.get(primary).copied()
     }
 
     /// Returns the nodes that the shard needs to serve: any one replica in eventual mode, or a majority of its voters.

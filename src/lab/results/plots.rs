@@ -264,7 +264,7 @@ fn thin_to_lanes<T: Clone>(items: Vec<T>) -> Vec<T> {
 
 /// Returns the start and end of each period in which any link was cut, in a run that lasts `seconds`. A repeating
 /// partition of the profile yields at most `TIME_BUCKETS` periods.
-fn partition_periods(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64, f64)> {
+pub(super) fn partition_periods(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64, f64)> {
     let mut cuts = BTreeSet::new();
     if profile.first_cut().is_some() {
         for from in 0..nodes {

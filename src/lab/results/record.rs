@@ -752,6 +752,8 @@ pub(crate) struct Observed {
     pub(crate) live_replicas_per_shard: f64,
     /// Node names, by number. A node without an entry is called `n1`, `n2` and so on.
     pub(crate) node_names: Vec<String>,
+    /// The node that plays node 0 of the network profile. Node 0 plays that node's part in exchange.
+    pub(crate) profile_node_zero: usize,
     /// Error bound of the recorded times, if the nodes share no clock.
     pub(crate) clock_error: Option<Duration>,
     /// The answered reads that were checked for staleness.
@@ -761,6 +763,17 @@ pub(crate) struct Observed {
     /// counted from `reads` in both modes, whereas an unsharded run in eventual mode can derive them from the arrival
     /// times.
     pub(crate) sharded_result: Option<Measured>,
+}
+
+impl Observed {
+    /// Returns a node's number in the network profile.
+    pub(super) fn profile_number(&self, node: usize) -> usize {
+        match node {
+            0 => self.profile_node_zero,
+            node if node == self.profile_node_zero => 0,
+            node => node,
+        }
+    }
 }
 
 /// How a write first came to a node.

@@ -13,12 +13,13 @@
 
 mod clock;
 mod disks;
+mod explain;
 mod run;
 mod session;
-mod slowest;
 mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use futures_lite::future;
 
@@ -39,9 +40,9 @@ use crate::server::rpc::probe::{
 };
 use crate::server::rpc::{Request, Response, Responses};
 use disks::Disks;
+pub(in crate::lab) use disks::SLOW_DISK;
 use run::{READ_KEYS, Runner};
 use session::{COORDINATOR, Session};
-use slowest::Delays;
 use watch::DropoutMonitor;
 
 /// The most writes and keys of a run. It is half of a node's limit, to leave room for writes of the previous run that
@@ -330,7 +331,6 @@ impl Attached<'_> {
         // The strategy that the nodes were last told to use. Without `--strategies` it stays `None`, and each node
         // keeps its own.
         let mut current_method = None;
-        let disks_at_start = Disks::read(session).await?;
         for point in &points {
             if point.configuration.consistency != to_consistency(mode) {
                 mode = if point.is_strong() { Mode::Strong } else { Mode::Eventual };
@@ -365,31 +365,18 @@ impl Attached<'_> {
             if let Some(role) = point.conditions.read_at
                 && !runner.has_reader().await?
             {
-                measurements
-                    .notes
-                    .push(format!("Nothing was read {}, as no peer has that role.", role.phrase()));
+                measurements.notes.push(role.absence_note());
                 continue;
             }
             if let Some(interval) = runner.variation.as_ref().and_then(|it| it.interval) {
                 self.notify(&format!("Setting the time between rounds to {interval:?}."));
             }
-            let mut delays = Delays::default();
             for run in 0..self.config.runs {
                 (self.on_update)(Update::Run { point, total });
-                let run = self.run_once(&runner, run, (mode, epoch), &mut delays).await?;
+                let run = self.run_once(&runner, run, (mode, epoch)).await?;
                 measurements.runs.push(run);
             }
-            // Add a note on the slowest peer, but only if the comparison varies nothing except modes and strategies.
-            let slowest =
-                delays.describe(&session.names()).filter(|_| !self.axes.varies_beyond_strategies());
-            let with_method =
-                if self.axes.methods.len() > 1 { format!(" with {method}") } else { String::new() };
-            measurements
-                .notes
-                .extend(slowest.map(|slowest| format!("In {mode} mode{with_method}: {slowest}.")));
         }
-        let disks = Disks::read(session).await?.since(&disks_at_start);
-        measurements.notes.extend(disks.describe(&session.names()));
         // There are no runs only if the loop skipped every point for lack of a reader.
         if measurements.runs.is_empty() {
             return Err(AttachError::Refused(
@@ -435,7 +422,6 @@ impl Attached<'_> {
         runner: &Runner<'_, R>,
         run: usize,
         mode_and_epoch: (Mode, u32),
-        delays: &mut Delays,
     ) -> Result<Run, AttachError> {
         let Runner { session, point, .. } = *runner;
         let disks_before = Disks::read(session).await?;
@@ -446,10 +432,13 @@ impl Attached<'_> {
         if expects_failure {
             notify(&monitor.failure_instructions(point.config.issuing()));
         }
-        let mut run =
-            future::or(Box::pin(runner.run(run, delays)), monitor.run(expects_failure, &notify))
-                .await?;
+        let is_over = AtomicBool::new(false);
+        let watch = monitor.run(expects_failure, &notify, &is_over);
+        let (mut run, load) = future::or(Box::pin(runner.run(run, &is_over)), watch).await?;
         run.detail.dropouts = monitor.dropouts();
+        if point.has_fault_timeline(run.result.run) {
+            run.detail.fault_timeline = Some(monitor.timeline(&load, run.result.seconds));
+        }
         let members = session.ids().len() + session.absent().len();
         if 2 * session.dropout_messages().len() > members {
             // The leases of those peers may have expired, in which case they have deleted the probe keys.
@@ -460,6 +449,13 @@ impl Attached<'_> {
             return Err(AttachError::NoFailure);
         }
         let disks = Disks::read(session).await?.since(&disks_before);
+        // Pings need wire level 28.
+        if point.is_explained(run.result.run)
+            && run.detail.dropouts.is_empty()
+            && session.wire_level >= LEVEL_28
+        {
+            run.detail.explanation = Some(Box::pin(runner.explain(&run.result, &load)).await?);
+        }
         if session
             .await_ready()
             .await?
@@ -470,7 +466,7 @@ impl Attached<'_> {
             session.request_all(|_| Command::KeepMode).await?;
             return Err(AttachError::ModeChanged);
         }
-        disks.record_in(&mut run);
+        disks.record_in(&mut run, &session.names());
         Ok(run)
     }
 

@@ -278,7 +278,7 @@ impl<B: Testbed> Clients<'_, B> {
 
 /// Starts each client at its scheduled time, whether or not earlier ones have finished. `start` makes a client's future
 /// from its argument. Returns the results that arrive no later than `timeout` after the last start.
-async fn open_loop<A, T, F: Future<Output = Option<T>>>(
+pub(super) async fn open_loop<A, T, F: Future<Output = Option<T>>>(
     testbed: &impl Testbed,
     clients: Vec<(Duration, A)>,
     start: impl Fn(A) -> F,

@@ -35,11 +35,14 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::{Argument, Mode, Operation, Text};
 use crate::protocol::overlay::Overlay;
 use crate::protocol::shard::Shard;
+use crate::protocol::shard::narration::recording::{Note, Timeline};
 use crate::protocol::time::Time;
 use crate::protocol::version::VersionVector;
 use crate::protocol::wire::outcome::Written;
 use crate::server::host::Recording;
+use crate::server::measure::links;
 use crate::server::requests::Client;
+use crate::server::rpc::probe::Echoes;
 use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
 
 pub use crate::lab::error::MeasureError;
@@ -392,6 +395,26 @@ impl Testbed for RealTestbed<'_> {
         self.assign_profile_numbers();
         others.iter().for_each(|other| node.dial(other.address()));
         Ok(())
+    }
+
+    fn start_recording(&self, node: usize, time: Duration) {
+        self.node(node).inspect(|node| node.home().recorder.start(self.now(), time));
+    }
+
+    fn record(&self, node: usize, note: Note) {
+        if let Some(node) = self.node(node) {
+            node.home().record(self.now(), || note);
+        }
+    }
+
+    fn finish_recording(&self, node: usize) -> Option<Timeline> {
+        self.node(node)?.home().recorder.finish(self.now())
+    }
+
+    async fn ping(&self, node: usize, peers: &[usize], count: u16, pause: Duration) -> Vec<Echoes> {
+        let Some(node) = self.node(node) else { return Vec::new() };
+        let ids = Vec::from_iter(peers.iter().map(|peer| self.identities[*peer].node_id()));
+        links::ping(node.host(), &ids, count, pause).await.unwrap_or_default()
     }
 
     fn sent(&self) -> TrafficCounters {

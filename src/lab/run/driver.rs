@@ -27,6 +27,8 @@ use crate::lab::results::staleness::Read;
 use crate::lab::results::statistics::{Samples, milliseconds};
 use crate::lab::results::traffic::Traffic;
 use crate::lab::run::clients::{AnsweredRead, Clients};
+use crate::lab::run::explain::explain;
+use crate::lab::run::fault_watch::FaultWatch;
 use crate::lab::run::observations::RunState;
 use crate::lab::run::outages::Outages;
 use crate::lab::run::testbed::{FORMING_TIME_MAX, RunError, Testbed};
@@ -77,9 +79,14 @@ pub(in crate::lab) async fn measure(
     let cpu_meter = (!point.config.simulate).then(LoadMeter::start);
     let traffic_before = traffic();
     run_state.record_load_start(testbed.now());
-    let (answered_reads, voters_down) =
-        future::zip(clients.apply_load(&outages), outages.apply(testbed, &placement)).await;
-    poll_until(testbed, deadline, || replicas_agree(testbed, &placement).then_some(())).await;
+    let mut watch = FaultWatch::new(testbed, point, run_state, first_shard);
+    let load = async {
+        let applied =
+            future::zip(clients.apply_load(&outages), outages.apply(testbed, &placement)).await;
+        let agree = || replicas_agree(testbed, &placement).then_some(());
+        (applied, poll_until(testbed, deadline, agree).await.is_some())
+    };
+    let ((answered_reads, voters_down), has_converged) = future::or(load, watch.run()).await;
     let seconds = run_state.elapsed(testbed.now()).as_secs_f64();
     let load_traffic = traffic().since(traffic_before);
     let cpu_load = cpu_meter.and_then(|meter| meter.read());
@@ -92,10 +99,14 @@ pub(in crate::lab) async fn measure(
         seconds,
     };
     let live_replicas_per_shard = mean_live_replicas(testbed, &placement);
-    let node_names = profile_indexes.iter().map(|number| format!("n{}", number + 1)).collect();
+    let profile = &point.configuration.profile;
+    let names =
+        Vec::from_iter(profile_indexes.iter().map(|number| profile.node_name(*number, "n")));
+    let fault_timeline = watch.timeline(&names, &profile_indexes, &outages, seconds, has_converged);
     let mut observed = Observed {
         costs,
-        node_names,
+        node_names: names.clone(),
+        profile_node_zero: initial_primary,
         live_replicas_per_shard,
         first_deliveries: collect_first_deliveries(testbed, &placement),
         ..Observed::default()
@@ -121,7 +132,7 @@ pub(in crate::lab) async fn measure(
     }
 
     let mut run = Run::new(point, run_state.run, &run_state.recorder, observed);
-    run.detail.stranded = stranded_count;
+    (run.detail.stranded, run.detail.fault_timeline) = (stranded_count, fault_timeline);
     run.traces
         .iter_mut()
         .for_each(|trace| trace.planned.node = profile_indexes[trace.planned.node]);
@@ -146,6 +157,13 @@ pub(in crate::lab) async fn measure(
     });
     if load_has_reads {
         record_reads(&answered_reads, point, run_state, costs, &mut run);
+    }
+    if point.is_explained(run_state.run) && has_converged {
+        let mut live = profile_indexes;
+        live.retain(|node| testbed.id(*node).is_some());
+        let history = run_state.recorder.history_at(live.iter().copied());
+        let explained = explain(testbed, point, &run.result, &history, (&names, &live));
+        run.detail.explanation = Some(Box::pin(explained).await);
     }
     // If the experiment kept a node (the `joiner`) absent during the load, measure how it catches up.
     if point.conditions.joiner.is_some() {

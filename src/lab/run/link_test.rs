@@ -4,11 +4,11 @@
 //! 1. All pairs of members exchange single packets, which gives each pair's round trip and loss.
 //! 2. Of the five members with the shortest round trips, the fastest becomes the *hub*. Each member's rate is measured
 //!    against the hub, in both directions.
-//! 3. One member sends to the hub while the hub sends to another. On a full-duplex switch these transfers do not
-//!    compete. If they slow each other, the two members share a *medium*, such as Wi-Fi, and count as wireless.
+//! 3. Transfers that run at once show which members share a *medium*, such as Wi-Fi (see `medium`).
 //!
 //! Two measurements would disturb each other, so the test reserves the members with a lease that it keeps renewing.
 
+mod medium;
 #[cfg(test)]
 mod tests;
 
@@ -19,7 +19,7 @@ use async_io::Timer;
 use futures_lite::future;
 
 use super::attached::{AttachError, MemberRpc};
-use crate::lab::results::network::{Member, Network, Pair, Path, median};
+use crate::lab::results::network::{Member, Network, Pair, Path, lower_median, median};
 use crate::lab::results::result::rounded;
 use crate::lab::results::statistics::milliseconds;
 use crate::protocol::id::NodeId;
@@ -50,26 +50,6 @@ const MBIT_PER_BYTE: f64 = 8e-6;
 
 /// How many members compete to be the hub. The hub is also measured against this many members at once.
 const HUB_CANDIDATES: usize = 5;
-
-/// Decides whether two concurrent transfers share a medium. Each one's rate is divided by the rate that it reached
-/// alone, and the two fractions are added. A switch gives 1.0 + 1.0, and one medium about 0.5 + 0.5. A sum below this
-/// limit counts as one medium.
-const SHARED_MEDIUM_SUM_MAX: f64 = 1.4;
-
-/// A transfer has slowed down if it reaches less than this fraction of its rate alone.
-const SLOWED_FRACTION_MAX: f64 = 0.9;
-
-/// Decides whether the hub is wireless too, by comparing two transfers from a wireless member: one to another wireless
-/// member, and one to the hub. The first crosses the air twice, to the access point and back. A transfer to a wired hub
-/// crosses it once, so the first reaches 0.5 of its rate. With a wireless hub both are equally fast. Above this
-/// fraction, the hub may be wireless.
-const WIRELESS_HUB_FRACTION_MIN: f64 = 0.75;
-
-/// The highest rate that is tested for a shared medium. Faster transfers may slow each other in the hub's CPU.
-const MEDIUM_MBIT_MAX: f64 = 300.0;
-
-/// A member's send and receive rates count as symmetric if the higher is less than this times the lower.
-const SYMMETRIC_RATIO_MAX: f64 = 1.5;
 
 /// A cheap command without effects (it asks for wire levels). An answer shows that the member is still there.
 const LIVENESS_CHECK: Command = Command::Levels;
@@ -244,19 +224,11 @@ impl<R: MemberRpc> LinkTest<'_, R> {
         let size = nodes.len();
         // There are about size² / 2 pairs.
         let count = (2 * PINGS_TOTAL / (size * size)).clamp(PAIR_PINGS_MIN, PAIR_PINGS_MAX) as u16;
-        // Only one member of a pair pings the other. If that were always the lower index, member 0 would do most of the
-        // work. So it is the lower index if the sum of both is even, and otherwise the higher.
-        let peers_pinged_by = |index: usize| {
-            let pings = |other: &usize| {
-                *other != index && (index < *other) == (index + other).is_multiple_of(2)
-            };
-            Vec::from_iter((0..size).filter(pings).map(|other| nodes[other]))
-        };
         // All members ping at once. To keep `PING_PAUSE` between two pings in the whole cluster, each member pauses
         // `size` times as long.
         let pause = PING_PAUSE * size as u32;
         let commands = (0..size).map(|index| {
-            (nodes[index], Command::Ping { peers: peers_pinged_by(index), count, pause })
+            (nodes[index], Command::Ping { peers: peers_pinged_by(index, nodes), count, pause })
         });
         let outcomes = self.caller.request(commands.collect()).await?;
         let silent_members = Vec::from_iter(
@@ -268,7 +240,7 @@ impl<R: MemberRpc> LinkTest<'_, R> {
                 self.network.unmeasured.push(format!("{} did not answer.", self.names[&node]));
                 continue;
             };
-            let results = peers_pinged_by(index).into_iter().zip(echoes_by_peer);
+            let results = peers_pinged_by(index, nodes).into_iter().zip(echoes_by_peer);
             // A silent member is reported once, above, and not again for each of its pairs.
             for (peer, echoes) in results.filter(|(peer, _)| !silent_members.contains(peer)) {
                 let mut names = [node, peer].map(|id| self.names[&id].clone());
@@ -292,15 +264,10 @@ impl<R: MemberRpc> LinkTest<'_, R> {
     fn summarize_member(&self, node: NodeId) -> Option<Member> {
         let paths =
             || self.paths.iter().filter(|((from, _), _)| *from == node).map(|(_, path)| path);
-        let lower_median = |metric: fn(&Path) -> f64| {
-            let mut values = Vec::from_iter(paths().map(metric));
-            values.sort_by(f64::total_cmp);
-            values.get(values.len().saturating_sub(1) / 2).copied()
-        };
         Some(Member {
             name: self.names[&node].clone(),
-            round_trip_ms: lower_median(|path| path.round_trip_ms)?,
-            loss_percent: lower_median(|path| path.loss_percent)?,
+            round_trip_ms: lower_median(paths().map(|path| path.round_trip_ms))?,
+            loss_percent: lower_median(paths().map(|path| path.loss_percent))?,
             ..Member::default()
         })
     }
@@ -412,122 +379,20 @@ impl<R: MemberRpc> LinkTest<'_, R> {
             ))
         })
     }
+}
 
-    /// Looks for a shared medium, marks its members as wireless, and returns its rate in Mbit/s.
-    ///
-    /// The member with the lowest send rate sends to the hub, while the hub sends to each other member in turn. A
-    /// receiver shares a medium with the sender if both transfers slow down.
-    ///
-    /// The slowest sender may just have a slow link of its own, and share it with no one. The test is then repeated
-    /// with the median sender. If that finds no medium either, `find_lossy_medium` decides.
-    async fn find_medium(
-        &self,
-        hub: NodeId,
-        members: &mut [(NodeId, Member)],
-    ) -> Result<Option<f64>, AttachError> {
-        // The members that are slow enough to test, as (member, send rate, receive rate), the slowest sender first.
-        let mut candidates =
-            Vec::from_iter(members.iter().filter_map(|(node, member)| {
-                Some((*node, member.sends_mbit?, member.receives_mbit?))
-            }));
-        candidates.retain(|(node, sends, receives)| {
-            *node != hub && sends.max(*receives) < MEDIUM_MBIT_MAX
-        });
-        candidates.sort_by(|(_, sends, _), (_, other_sends, _)| sends.total_cmp(other_sends));
-        for sender_index in [0, candidates.len().div_ceil(2)] {
-            let Some([(sender, send_rate, _), faster_senders @ ..]) =
-                candidates.get(sender_index..)
-            else {
-                break;
-            };
-            // The members that share a medium with the sender, each with its receive rate alone.
-            let mut on_same_medium = Vec::new();
-            // The receivers are all other candidates, except that the second attempt skips the slowest one. The first
-            // attempt has shown that it shares no medium.
-            for (receiver, _, receive_rate) in
-                faster_senders.iter().chain(candidates[..sender_index].iter().skip(1))
-            {
-                (self.progress)(&format!(
-                    "{} and {} at once",
-                    self.names[sender], self.names[receiver]
-                ));
-                let both_rates = self
-                    .run_transfers(&[(*sender, hub), (hub, *receiver)], self.transfer_time())
-                    .await?;
-                // On a shared medium both transfers slow down. If only one does, its acknowledgements have merely
-                // queued behind the other transfer's data, which is no sign of a medium.
-                let is_shared = <[f64; 2]>::try_from(both_rates).is_ok_and(|[to_hub, from_hub]| {
-                    let (send_fraction, receive_fraction) =
-                        (to_hub / send_rate, from_hub / receive_rate);
-                    send_fraction + receive_fraction < SHARED_MEDIUM_SUM_MAX
-                        && send_fraction.max(receive_fraction) < SLOWED_FRACTION_MAX
-                });
-                if is_shared {
-                    on_same_medium.push((*receiver, *receive_rate));
-                }
-            }
-            let Some(rate) = median(on_same_medium.iter().map(|(_, rate)| *rate)) else { continue };
-
-            // The hub is wireless too if all other members are, and if a transfer between two of them is about as fast
-            // as one to the hub.
-            let (partner, _) = on_same_medium[0];
-            let direct_rate = self.total_rate(&[(*sender, partner)]).await?;
-            // `on_same_medium` lists neither the sender nor the hub.
-            let all_others_share = on_same_medium.len() + 2 == members.len();
-            let is_hub_wireless =
-                direct_rate > Some(WIRELESS_HUB_FRACTION_MIN * send_rate) && all_others_share;
-            for (node, member) in members {
-                member.wireless = is_hub_wireless
-                    || node == sender
-                    || on_same_medium.iter().any(|(sharer, _)| *sharer == *node);
-            }
-            // With a wireless hub, each measured packet has crossed the air twice, so the medium has twice the rate.
-            return Ok(Some(if is_hub_wireless { 2.0 * rate } else { rate }));
-        }
-        self.find_lossy_medium(hub, members).await
-    }
-
-    /// Looks for a medium that loses packets. If there is one, returns its rate in Mbit/s and marks all members but the
-    /// hub as wireless.
-    ///
-    /// Loss slows each transfer so much that two of them may not fill the medium. They then do not slow each other, and
-    /// `find_medium` misses it. So this test uses more transfers: the hub sends to several members while they send to
-    /// it. If the hub alone sent and received 20 Mbit/s, a full-duplex link now carries 40 in total, but a medium only
-    /// about 20.
-    async fn find_lossy_medium(
-        &self,
-        hub: NodeId,
-        members: &mut [(NodeId, Member)],
-    ) -> Result<Option<f64>, AttachError> {
-        let lossy_hub =
-            members.iter().find(|(node, member)| *node == hub && member.loss_percent > 0.0);
-        let hub_rates =
-            lossy_hub.and_then(|(_, member)| member.sends_mbit.zip(member.receives_mbit));
-        let Some((sends, receives)) = hub_rates else { return Ok(None) };
-        // A medium limits both directions alike.
-        let is_slow_and_symmetric =
-            sends.max(receives) < MEDIUM_MBIT_MAX.min(SYMMETRIC_RATIO_MAX * sends.min(receives));
-        if !is_slow_and_symmetric {
-            return Ok(None);
-        }
-        let partners = members
-            .iter()
-            .filter(|(node, _)| self.paths.contains_key(&(hub, *node)))
-            .take(HUB_CANDIDATES);
-        let flows = Vec::from_iter(partners.flat_map(|(node, _)| [(hub, *node), (*node, hub)]));
-        let rates = self.run_transfers(&flows, self.transfer_time()).await?;
-        let all_succeeded = rates.len() == flows.len();
-        let total_rate = rounded(rates.iter().sum());
-        let is_medium =
-            all_succeeded && total_rate < SHARED_MEDIUM_SUM_MAX * sends.midpoint(receives);
-        members.iter_mut().for_each(|(node, member)| member.wireless = is_medium && *node != hub);
-        Ok(is_medium.then_some(total_rate))
-    }
+/// Returns the members that `nodes[index]` pings. Only one member of a pair pings the other. If that were always the
+/// lower index, member 0 would do most of the work. So it is the lower index if the sum of both is even, and otherwise
+/// the higher.
+pub(super) fn peers_pinged_by<T: Copy>(index: usize, nodes: &[T]) -> Vec<T> {
+    let pings =
+        |other: &usize| *other != index && (index < *other) == (index + other).is_multiple_of(2);
+    (0..nodes.len()).filter(pings).map(|other| nodes[other]).collect()
 }
 
 /// Computes a pair's round trip and loss from the echoes of `packets` pings. An error is the rest of a sentence that
 /// begins with the two members' names.
-fn summarize_echoes(echoes: Echoes, packets: u16) -> Result<Path, &'static str> {
+pub(super) fn summarize_echoes(echoes: Echoes, packets: u16) -> Result<Path, &'static str> {
     let times = match echoes {
         Echoes::NoLink => return Err("have no link"),
         Echoes::Relayed => return Err("are linked only through a relay"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::lab::plan::point::Point;
 use crate::lab::plan::workload::{PlannedWrite, Workload, key_number};
-use crate::lab::results::record::{ReachedBy, Recorder};
+use crate::lab::results::record::{ReachedBy, Recorder, Trace};
 use crate::lock::Mutex;
 use crate::protocol::event::Event;
 use crate::protocol::id::ShardId;
@@ -76,6 +76,11 @@ impl RunState {
     /// Returns how many writes have lost a conflict.
     pub(in crate::lab) fn conflict_count(&self) -> u64 {
         self.conflict_losers.lock().len() as u64
+    }
+
+    pub(in crate::lab) fn has_lost_conflict(&self, write: &Trace) -> bool {
+        let losers = self.conflict_losers.lock();
+        write.ack.is_some_and(|(_, stamp)| losers.contains(&(Some(write.planned.key), stamp)))
     }
 
     /// Returns the time since the load began.

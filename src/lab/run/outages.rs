@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::lab::plan::point::Point;
+use crate::lab::results::faults::Period;
 use crate::lab::results::placement::Placement;
 use crate::lab::run::testbed::Testbed;
 use crate::lock::Mutex;
@@ -67,6 +68,15 @@ impl Outages {
     /// that is down for the whole run, since it has no faults.
     pub(in crate::lab) fn stays_up(&self, node: usize) -> bool {
         self.0.lock().iter().all(|(victim, _)| *victim != node)
+    }
+
+    /// Returns when a node was down, in a run that has lasted `seconds`.
+    pub(in crate::lab) fn periods_of(&self, node: usize, seconds: f64) -> Vec<Period> {
+        let faults = self.0.lock();
+        let periods = faults.iter().filter(|(victim, _)| *victim == node).map(|(_, fault)| {
+            (fault.start.as_secs_f64(), fault.end().map_or(seconds, |end| end.as_secs_f64()))
+        });
+        periods.collect()
     }
 
     /// Applies the faults on schedule, until the last failure or recovery. Returns the most voters of one shard that

@@ -34,9 +34,11 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Answer;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::copies::{Copies, RETRY_DELAY_MIN};
+use crate::protocol::shard::narration::recording::{Note, Timeline};
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::{Token, Written};
+use crate::server::rpc::probe::Echoes;
 use crate::sim::experiment::Experiment;
 use crate::sim::plan::{Settings, StrongSettings};
 use crate::sim::rig::{Rig, RigOptions, RigOutput};
@@ -354,6 +356,29 @@ impl Testbed for SimulatedTestbed<'_> {
     async fn start(&self, node: usize) -> Result<(), RunError> {
         self.act(node, |rig| rig.start(node));
         Ok(())
+    }
+
+    fn start_recording(&self, node: usize, _: Duration) {
+        self.act(node, |rig| rig.start_recording(node));
+    }
+
+    fn record(&self, node: usize, note: Note) {
+        self.act(node, |rig| rig.record(node, note));
+    }
+
+    fn finish_recording(&self, node: usize) -> Option<Timeline> {
+        self.state.borrow_mut().rig.finish_recording(node)
+    }
+
+    async fn ping(&self, node: usize, peers: &[usize], count: u16, pause: Duration) -> Vec<Echoes> {
+        let mut round_trips = vec![Vec::new(); peers.len()];
+        for _ in 0..count {
+            for (peer, times) in peers.iter().zip(&mut round_trips) {
+                times.extend(self.state.borrow_mut().rig.ping(node, *peer));
+                self.sleep(pause).await;
+            }
+        }
+        round_trips.into_iter().map(Echoes::Direct).collect()
     }
 
     fn sent(&self) -> Vec<(&'static str, u64, u64)> {

@@ -6,8 +6,10 @@ use std::time::Duration;
 use crate::lab::error::MeasureError;
 use crate::lab::results::hosts::Hosts;
 use crate::protocol::operation::Answer;
+use crate::protocol::shard::narration::recording::{Note, Timeline};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Written;
+use crate::server::rpc::probe::Echoes;
 
 /// The time limit of each step before the load: forming the cluster, storing a workload's keys, or adding a node.
 pub(in crate::lab) const FORMING_TIME_MAX: Duration = Duration::from_secs(60);
@@ -81,6 +83,17 @@ pub(in crate::lab) trait Testbed: Hosts {
 
     /// Returns (kind, messages, bytes) for the messages that the nodes have sent. A kind may appear more than once.
     fn sent(&self) -> Vec<(&'static str, u64, u64)>;
+
+    /// Makes an unpartitioned node record its timeline, for at most `time`.
+    fn start_recording(&self, node: usize, time: Duration);
+
+    /// Adds a client's note to a node's recording.
+    fn record(&self, node: usize, note: Note);
+
+    fn finish_recording(&self, node: usize) -> Option<Timeline>;
+
+    /// Makes `node` send `count` probes to each of `peers` in turn, with `pause` between two probes.
+    async fn ping(&self, node: usize, peers: &[usize], count: u16, pause: Duration) -> Vec<Echoes>;
 
     async fn sleep(&self, time: Duration) {
         self.sleep_until(self.now() + time).await;

@@ -98,6 +98,15 @@ impl Parameter {
         }
     }
 
+    /// Returns a value with its preposition, such as "on wan" or "with 8 nodes".
+    pub(in crate::lab) fn phrase(self, value: &str) -> String {
+        match self {
+            Self::Profile => format!("on {value}"),
+            Self::Mode => format!("in {value} mode"),
+            _ => format!("with {value}"),
+        }
+    }
+
     /// Returns the distinct values among `rows`, in the order in which they first occur.
     pub(in crate::lab) fn values(self, rows: &[&Row]) -> Vec<String> {
         let values = rows.iter().filter_map(|row| self.value(row));

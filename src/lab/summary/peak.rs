@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::saved::FORMAT_VERSION;
+use super::saved::{PLAIN_CLIENTS_VERSION, USUAL_VERSION};
 use super::warnings::SATURATED;
 use crate::lab::plan::peak::Setup;
 use crate::lab::results::peak::Run;
@@ -54,7 +54,7 @@ pub(in crate::lab) struct Row {
 impl Report {
     pub(crate) fn new(command: String, question: Option<String>) -> Self {
         Self {
-            format_version: FORMAT_VERSION,
+            format_version: USUAL_VERSION,
             kind: KIND.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             command,
@@ -64,6 +64,20 @@ impl Report {
             error: None,
             runs: Vec::new(),
         }
+    }
+
+    pub(crate) fn add(&mut self, run: Run) {
+        if run.setup.plain_clients {
+            self.format_version = PLAIN_CLIENTS_VERSION;
+        }
+        self.runs.push(run);
+    }
+
+    /// Whether other processes disturbed the median run, so that the rates allow no verdict.
+    pub(in crate::lab) fn is_saturated(&self) -> bool {
+        let others =
+            Spread::of_numbers(Vec::from_iter(self.runs.iter().filter_map(|it| it.others_percent)));
+        others.median > Some(OTHERS_PERCENT_MAX)
     }
 
     pub(crate) fn has_converged(&self) -> bool {
@@ -132,8 +146,12 @@ impl Report {
 impl Row {
     /// Describes the workload and mode, as the heading of the rows that share them.
     pub(in crate::lab) fn load_heading(&self) -> String {
-        let Setup { workload, consistency, .. } = self.setup;
-        format!("{workload} ({:.0} % reads), {consistency} mode", 100.0 * workload.read_share())
+        let Setup { workload, consistency, plain_clients, .. } = self.setup;
+        let clients = if plain_clients { ", plain clients" } else { "" };
+        format!(
+            "{workload} ({:.0} % reads), {consistency} mode{clients}",
+            100.0 * workload.read_share()
+        )
     }
 
     pub(in crate::lab) fn has_same_load(&self, other: &Self) -> bool {

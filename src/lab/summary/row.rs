@@ -46,6 +46,8 @@ pub(crate) struct Row {
     pub(in crate::lab) shows_topology: bool,
     /// The numeric parameters that labels include; see `Swept::labelled_in`.
     pub(in crate::lab) swept_axes: Vec<Swept>,
+    /// Whether labels say "eventual" or "rounds only" in place of the strategy; see `Row::shorten_labels`.
+    has_short_label: bool,
 }
 
 /// The fields that later report formats add to a configuration's summary. Counts are summed over the runs, and bounds
@@ -145,7 +147,33 @@ impl Row {
         let is_eventual = summary.consistency == Consistency::Eventual;
         let shows_clock = labels_need_clock && is_eventual && totals.conditions.program.is_none();
         let shows_topology = labels_need_topology && is_eventual;
-        Self { summary, totals, runs, shows_clock, shows_topology, swept_axes: swept_axes.to_vec() }
+        Self {
+            summary,
+            totals,
+            runs,
+            shows_clock,
+            shows_topology,
+            swept_axes: swept_axes.to_vec(),
+            has_short_label: false,
+        }
+    }
+
+    /// Gives the rows of a page their short labels, unless their strategies are needed to tell them apart.
+    pub(in crate::lab) fn shorten_labels<'a>(rows: impl Iterator<Item = &'a mut Self>) {
+        let rows = Vec::from_iter(rows);
+        let gossiping = rows.iter().filter(|row| row.gossips());
+        let methods = Vec::from_iter(gossiping.map(|row| row.gossip_method()));
+        let is_only_one_of_its_kind = |method: &GossipMethod| {
+            let is_same_kind =
+                |other: &&GossipMethod| other.spreading.eager == method.spreading.eager;
+            methods.iter().filter(is_same_kind).all(|other| *other == method.spreading.into())
+        };
+        let is_enough = methods.iter().all(is_only_one_of_its_kind);
+        rows.into_iter().for_each(|row| row.has_short_label = is_enough);
+    }
+
+    fn gossips(&self) -> bool {
+        !self.is_strong() && self.totals.conditions.external_system().is_none()
     }
 
     /// Returns the row with its arrival times defined as in older reports, so that it can be compared with them. There,
@@ -234,11 +262,15 @@ impl Row {
     /// its axis.
     pub(in crate::lab) fn label_without_layout(&self, omitted_axis: Option<Swept>) -> String {
         let conditions @ Conditions { topology, joiner, .. } = &self.totals.conditions;
-        let mut parts = vec![if self.is_strong() || conditions.external_system().is_some() {
-            self.mode_name()
-        } else {
-            format!("{} {}{}", self.mode_name(), self.gossip_method(), self.clock_suffix())
-        }];
+        let mut parts = vec![
+            match self.mode_name() {
+                mode if !self.gossips() => mode,
+                mode if !self.has_short_label => format!("{mode} {}", self.gossip_method()),
+                mode if self.summary.eager => mode,
+                _ if conditions.guarantee.is_none() => "rounds only".to_owned(),
+                mode => format!("{mode}, rounds only"),
+            } + &self.clock_suffix(),
+        ];
         parts.extend(self.shows_topology.then(|| topology.to_string()));
         parts.extend(conditions.workload.map(|it| it.to_string()));
         let read_location = conditions.read_at.filter(|_| self.is_strong());
@@ -335,7 +367,7 @@ impl Row {
         // something only if some of the failed nodes were not voters, or if faults were scheduled.
         let is_in_variant_label =
             conditions.voters_wanted.is_some() && least == conditions.down && !has_faults;
-        if is_in_variant_label {
+        if is_in_variant_label || self.has_short_label && conditions.down == 0 {
             String::new()
         } else if conditions.down == 0 && !has_faults {
             format!(": {voters}")
@@ -352,18 +384,25 @@ impl Row {
         self.totals.inversions.map_or("-".to_owned(), cell)
     }
 
-    /// Returns the verdict to display. It is "incomplete" instead of "ok" if writes or reads were refused, even where
-    /// that was correct behaviour.
-    pub(in crate::lab) fn verdict_label(&self) -> &'static str {
-        match self.summary.verdict {
-            Verdict::Ok if !self.totals.complete => "incomplete",
-            verdict => verdict.word(),
-        }
+    /// Whether requests went unanswered, but only where that is correct, as on the smaller side of a partition in strong
+    /// mode.
+    pub(in crate::lab) fn has_correct_refusals(&self) -> bool {
+        let has_all_acknowledged = self.runs.iter().all(|run| run.result.unfinished == 0);
+        self.summary.verdict == Verdict::Ok && has_all_acknowledged && !self.totals.complete
     }
 
-    /// Returns the suffix that marks an incomplete row's name.
+    /// Returns the verdict to display.
+    pub(in crate::lab) fn verdict_label(&self) -> &'static str {
+        if self.has_correct_refusals() { "ok, with refusals" } else { self.summary.verdict.word() }
+    }
+
+    /// Returns the suffix for the name of a row that did not do all its work.
     pub(in crate::lab) fn incomplete_suffix(&self) -> &'static str {
-        if self.totals.complete { "" } else { " (incomplete)" }
+        match (self.totals.complete, self.has_correct_refusals()) {
+            (true, _) => "",
+            (_, true) => " (with refusals)",
+            _ => " (incomplete)",
+        }
     }
 }
 

@@ -14,7 +14,14 @@ use crate::lab::summary::row::Row;
 use crate::text;
 
 /// The latest version of the JSON and CSV formats. Reports without one have version 1.
-pub(in crate::lab) const FORMAT_VERSION: u32 = 8;
+const FORMAT_VERSION: u32 = PLAIN_CLIENTS_VERSION;
+
+/// The version of a `--peak` report that has runs with plain clients. Earlier releases would take those for repetitions
+/// of the other runs.
+pub(super) const PLAIN_CLIENTS_VERSION: u32 = 9;
+
+/// The highest version that any other report needs.
+pub(in crate::lab) const USUAL_VERSION: u32 = 8;
 
 /// What `compare --json` writes.
 pub(crate) enum File {
@@ -32,7 +39,7 @@ pub(crate) enum SavedReport {
 }
 
 /// The results of a comparison at a fixed rate.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Comparison {
     /// The file that it was read from, if any.
     pub(crate) name: String,

@@ -18,8 +18,8 @@ pub(crate) struct SharedBottlenecks {
     wireless: Option<Nodes>,
     /// Each node's receive rate.
     downlink_rates: Ports,
-    /// The limiter of each limited downlink, by node number. It is created for the first packet.
-    downlinks: BTreeMap<usize, LinkState>,
+    /// The limiter of each downlink, or `None` if it is unlimited. It is looked up for the node's first packet.
+    downlinks: BTreeMap<usize, Option<LinkState>>,
     /// The longest that a packet may wait at a limiter before it is dropped.
     queue_wait_max: Duration,
 }
@@ -51,12 +51,11 @@ impl SharedBottlenecks {
         now: Duration,
     ) -> [BottleneckHop<'_>; 2] {
         let crossings = self.crossings(from, to);
-        let receiver_and_rate = to.and_then(|to| Some((to, self.downlink_rates.rate(to)?)));
-        let downlink = receiver_and_rate.map(|(to, rate)| {
-            self.downlinks
-                .entry(to)
-                .or_insert_with(|| LinkState::rate_limiter(rate, self.queue_wait_max))
-        });
+        let limiter = |to: &usize| {
+            Some(LinkState::rate_limiter(self.downlink_rates.rate(*to)?, self.queue_wait_max))
+        };
+        let downlink =
+            to.and_then(|to| self.downlinks.entry(to).or_insert_with_key(limiter).as_mut());
         [(self.medium.as_mut(), now, crossings), (downlink, now, 1)]
     }
 }

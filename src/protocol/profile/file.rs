@@ -176,6 +176,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         downlinks: Ports { default: None, named: resolve_rates("downlinks", file.downlinks)? },
         medium: file.medium.and_then(|Rate(rate)| rate),
         faults: faults.map_err(|why| validator.error("down", why))?,
+        member_names: member_names(&groups, file.nodes.unwrap_or(0)).unwrap_or_default(),
         name: name.to_owned(),
         description: file.description,
         hash: XxHash3_64::oneshot(&msgpack::encode(&hashed_table)),
@@ -186,6 +187,19 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         partitions,
         edges,
     })
+}
+
+/// Returns the name of each node, or `None` unless each has a group of its own. `link test` also writes groups named
+/// `group 1` and so on, and puts `member ` before a name that could be mistaken for something else.
+fn member_names(groups: &Groups, nodes: usize) -> Option<Vec<String>> {
+    let mut names =
+        BTreeMap::from_iter(groups.iter().filter_map(|(name, ranges)| match ranges[..] {
+            [NodeRange::Span { first, last }] if first == last && !name.starts_with("group ") => {
+                Some((first, name.strip_prefix("member ").unwrap_or(name)))
+            }
+            _ => None,
+        }));
+    (0..nodes).map(|node| names.remove(&node).map(str::to_owned)).collect()
 }
 
 /// Checks the number of nodes, and the number of tables of each kind.
@@ -260,8 +274,7 @@ impl ProfileValidator<'_> {
                 return Err(self.error(key, problem));
             }
             // A group cannot contain groups, so there are no cycles to detect.
-            let nodes = self.resolve_nodes(&key, text, &Groups::new())?;
-            groups.insert(name.clone(), nodes);
+            groups.insert(name.clone(), self.resolve_ranges(&key, text, &Groups::new())?);
         }
         Ok(groups)
     }
@@ -273,16 +286,24 @@ impl ProfileValidator<'_> {
         text: &NodesText,
         groups: &Groups,
     ) -> Result<Nodes, ProfileError> {
+        Ok(Nodes::new(&self.resolve_ranges(key, text, groups)?))
+    }
+
+    fn resolve_ranges(
+        &self,
+        key: &str,
+        text: &NodesText,
+        groups: &Groups,
+    ) -> Result<Vec<NodeRange>, ProfileError> {
         let mut ranges = Vec::new();
         for selector in &text.0 {
-            self.range_count
-                .update(|count| count + groups.get(selector).map_or(1, |group| group.0.len()));
+            self.range_count.update(|count| count + groups.get(selector).map_or(1, Vec::len));
             if self.range_count.get() > RANGES_MAX {
                 return Err(self.error(key, format!("with groups written out, the sets have over {RANGES_MAX} entries: use ranges such as \"0-99\"")));
             }
             match (NodeRange::parse(selector), groups.get(selector)) {
                 (Some(range), _) => ranges.push(range),
-                (None, Some(group)) => ranges.extend_from_slice(&group.0),
+                (None, Some(group)) => ranges.extend_from_slice(group),
                 (None, None) => {
                     let group_names: Vec<&str> = groups.keys().map(String::as_str).collect();
                     let problem = format!(
@@ -298,7 +319,7 @@ impl ProfileValidator<'_> {
                 }
             }
         }
-        Ok(Nodes(ranges))
+        Ok(ranges)
     }
 
     fn edge(&self, pair: &[NodesText], groups: &Groups) -> Result<LinkSelector, ProfileError> {

@@ -40,6 +40,8 @@
 //! for = "3s"                        # or `end = "5s"`; `every = "20s"` repeats it
 //! ```
 //!
+//! If each of the `nodes` has a group of its own, such as `ada = 0`, those are the nodes' names.
+//!
 //! Nodes are numbered from 0. A set of nodes is a number, `"2"`, `"0-4"`, `"5-"`, `"even"`, `"odd"`, `"*"`, the name of
 //! a group, or a list of these.
 //!
@@ -62,12 +64,14 @@ mod bottlenecks;
 mod fault;
 mod file;
 mod link;
+mod nodes;
 mod ports;
 pub(crate) mod topology;
 
 pub(crate) use bottlenecks::SharedBottlenecks;
 pub(crate) use fault::Fault;
 pub use link::{Cut, DropReason, Fate, Link, LinkState, QUEUE_WAIT_DEFAULT};
+use nodes::{NodeRange, Nodes};
 pub(crate) use ports::Ports;
 
 /// The profiles compiled into the program, so that `--profile lan` works anywhere.
@@ -107,9 +111,11 @@ pub struct Profile {
     /// Each node's send rate, over all its links.
     pub(crate) ports: Ports,
     /// Each node's receive rate, over all its links.
-    downlinks: Ports,
+    pub(crate) downlinks: Ports,
     /// The scheduled node failures of the key `down`.
     pub(crate) faults: Vec<Fault>,
+    /// See `Profile::member_names`.
+    member_names: Vec<String>,
 }
 
 /// Why a profile could not be loaded.
@@ -142,18 +148,6 @@ pub enum ProfileError {
         /// The name asked for.
         name: String,
     },
-}
-
-/// A set of nodes, as a profile names it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Nodes(Vec<NodeRange>);
-
-/// One entry of a set of nodes. A `Span` includes both ends; `last` is `usize::MAX` if it is open, as in `5-`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NodeRange {
-    Span { first: usize, last: usize },
-    Even,
-    Odd,
 }
 
 /// Links that differ from the default: `change` lists what differs.
@@ -245,6 +239,30 @@ impl Profile {
         &self.addresses
     }
 
+    /// Returns the name of each of the profile's `nodes`, if it has a group for each of them alone, as a profile of `link
+    /// test` does. Otherwise the list is empty.
+    pub(crate) fn member_names(&self) -> &[String] {
+        &self.member_names
+    }
+
+    /// Returns a node's name among the `member_names`, or else `prefix` and its number from 1.
+    pub(crate) fn node_name(&self, node: usize, prefix: &str) -> String {
+        self.member_names.get(node).cloned().unwrap_or_else(|| {
+            let mut name = format!("{prefix}{}", node + 1);
+            while self.member_names.contains(&name) {
+                name.push('+');
+            }
+            name
+        })
+    }
+
+    /// Returns how often a packet crosses the medium, on average over the links of a cluster of `nodes`.
+    pub(crate) fn mean_crossings(&self, nodes: usize) -> f64 {
+        self.wireless.as_ref().map_or(1.0, |wireless| {
+            2.0 * (0..nodes).filter(|node| wireless.contains(*node)).count() as f64 / nodes as f64
+        })
+    }
+
     /// Returns the schedule of each partition.
     pub(crate) fn cuts(&self) -> impl Iterator<Item = Cut> {
         self.partitions.iter().map(|partition| partition.schedule)
@@ -307,7 +325,7 @@ impl Profile {
         self.ports.rate(node).map(|rate| LinkState::rate_limiter(rate, self.default.queue))
     }
 
-    /// Returns the highest node number that an edge, link, send rate or partition names.
+    /// Returns the highest node number that an edge, link, rate or partition names.
     pub(crate) fn highest_node(&self) -> Option<usize> {
         let in_partitions = self.partitions.iter().map(|partition| match &partition.separation {
             Separation::Groups(groups) => groups.iter().filter_map(Nodes::highest_node).max(),
@@ -316,7 +334,7 @@ impl Profile {
         let ends = self.overrides.iter().map(|it| &it.links).chain(&self.edges);
         ends.map(LinkSelector::highest_node)
             .chain(in_partitions)
-            .chain([self.ports.highest_node()])
+            .chain([self.ports.highest_node(), self.downlinks.highest_node()])
             .max()?
     }
 
@@ -338,26 +356,6 @@ impl Profile {
                     .then(|| partition.schedule.start.saturating_add(partition.schedule.length))
             })
             .try_fold(Duration::ZERO, |latest, end| Some(latest.max(end?)))
-    }
-}
-
-impl Nodes {
-    /// Returns the highest number that is written in the set. For an open range, that is its start.
-    fn highest_node(&self) -> Option<usize> {
-        let named = self.0.iter().filter_map(|range| match *range {
-            NodeRange::Span { first, last: usize::MAX } => Some(first),
-            NodeRange::Span { last, .. } => Some(last),
-            NodeRange::Even | NodeRange::Odd => None,
-        });
-        named.max()
-    }
-
-    fn contains(&self, node: usize) -> bool {
-        self.0.iter().any(|range| match *range {
-            NodeRange::Span { first, last } => (first..=last).contains(&node),
-            NodeRange::Even => node.is_multiple_of(2),
-            NodeRange::Odd => !node.is_multiple_of(2),
-        })
     }
 }
 
@@ -401,7 +399,7 @@ impl LinkChange {
 }
 
 /// Names for sets of nodes, from the `[groups]` table.
-type Groups = BTreeMap<String, Nodes>;
+type Groups = BTreeMap<String, Vec<NodeRange>>;
 
 #[cfg(test)]
 mod tests {
@@ -491,6 +489,20 @@ mod tests {
         let rates = [0, 1, 2, 3].map(|node| profile.ports.rate(node).map(u64::from));
         assert_eq!(rates, [Some(1_000), None, Some(3_000), Some(2_000)]);
         assert!(!profile.is_transparent() && profile.highest_node() == Some(3));
+    }
+
+    #[test]
+    fn nodes_have_names_only_if_each_has_a_group_of_its_own() {
+        let saved = parse(
+            "nodes = 2\n[groups]\nn3 = 0\n'member even' = 1\n'group 1' = [0, '2-']\n'group 2' = [1]\n\
+            [[link]]\nfrom = 'group 1'\nto = 'group 2'",
+        );
+        assert_eq!(
+            [0, 1, 2, 3].map(|node| saved.node_name(node, "n")),
+            ["n3", "even", "n3+", "n4"]
+        );
+        assert_eq!(saved.highest_node(), Some(1));
+        assert!(parse("nodes = 2\ngroups.far = 1").member_names().is_empty());
     }
 
     /// Each mistake is refused with the file, the key or line, and what would be allowed.

@@ -11,8 +11,8 @@ use serde_bytes::ByteBuf;
 use super::{Cluster, Peer};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::model::level::LEVEL_22;
+use crate::protocol::shard::narration::recording::Timeline;
 use crate::server::rpc::member::{Command, CommandOutput, Inspection, PeerError, Snapshot};
-use crate::server::rpc::timeline::Timeline;
 use crate::task;
 
 /// The most timeline entries that one request returns, from all members together.

@@ -9,7 +9,7 @@ use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::transfer::PaddingBudget;
 use crate::server::host::Host;
-use crate::server::rpc::probe::{Echoes, LEASE, OPERATIONS_MAX, Outcome, PING_TIME_MAX, Refusal};
+use crate::server::rpc::probe::{Echoes, LEASE, OPERATIONS_MAX, PING_TIME_MAX, Refusal};
 
 const RESERVED_ERROR: &str = "a link test is running: try again when it has ended";
 
@@ -49,12 +49,12 @@ pub(super) fn levels(host: &Host) -> Vec<(NodeId, u8)> {
 
 /// Sends `count` packets to each peer, cycling through the peers, with `pause` between two packets. Returns, for each
 /// peer, the round trips of the packets that came back. Only direct links are measured.
-pub(super) async fn ping(
+pub(crate) async fn ping(
     host: &Host,
     peers: &[NodeId],
     count: u16,
     pause: Duration,
-) -> Result<Outcome, Refusal> {
+) -> Result<Vec<Echoes>, Refusal> {
     let packets = peers.len().saturating_mul(count.into());
     if packets > OPERATIONS_MAX || pause.saturating_mul(packets as u32) > PING_TIME_MAX {
         return Err(Refusal::OutOfBounds);
@@ -77,7 +77,7 @@ pub(super) async fn ping(
             times.push(time);
         }
     }
-    Ok(Outcome::Echoes(echoes_by_peer))
+    Ok(echoes_by_peer)
 }
 
 /// Measures the throughput from a peer, in bytes per second, by downloading filler bytes (*padding*) for `time`.

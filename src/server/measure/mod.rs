@@ -12,7 +12,7 @@
 
 pub(super) mod faults;
 pub(super) mod inspect;
-mod links;
+pub(crate) mod links;
 mod phase;
 pub(super) mod probes;
 mod snapshot;

@@ -21,6 +21,7 @@ use crate::protocol::id::ShardId;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::receipts::Receipts;
 use crate::protocol::operation::{Answer, Argument, Expiry, Operation, Text};
+use crate::protocol::shard::narration::recording::Note;
 use crate::protocol::stamp::Stamp;
 use crate::protocol::time::Time;
 use crate::protocol::version::VersionVector;
@@ -189,11 +190,13 @@ impl Phase {
         let Some(steps) = self.steps.lock().take() else { return };
         self.wait_until_due(&admin.host, start, &in_flight_guard.0).await;
         *self.sent_before.lock() = total_sent(&admin.host);
-        for step in steps {
+        let step_count = steps.len();
+        for (issued_count, step) in steps.into_iter().enumerate() {
             if !self
                 .wait_until_due(&admin.host, start.saturating_add(step.at), &in_flight_guard.0)
                 .await
             {
+                self.unfinished_steps.fetch_sub(step_count - issued_count, Ordering::SeqCst);
                 return;
             }
             let (phase, admin, guard) =
@@ -228,7 +231,9 @@ impl Phase {
         // `step.write` is the write's number in the plan, and `step.key` the number of its probe key.
         let (key, value) =
             (self.keys.name(step.key), value_of_write(self.seed, step.write, self.value_bytes));
-        self.records.lock().issued.push((step.write, admin.host.uptime()));
+        let (home, sent_at) = (&admin.replicas.home, admin.host.uptime());
+        self.records.lock().issued.push((step.write, sent_at));
+        home.record(Time::START + sent_at, || Note::Request);
         let set = Operation::set(&key[..], &value[..], Expiry::None);
         let outcome = execute(admin, self.keys.database, set).await;
         let (required_copies, deadline) =
@@ -238,7 +243,9 @@ impl Phase {
                 || admin.requests.wait_copies(&outcome.written, required_copies, deadline).await
                     >= required_copies)
         {
-            self.records.lock().acked.push((step.write, written.stamp, admin.host.uptime()));
+            let (stamp, acked_at) = (written.stamp, admin.host.uptime());
+            self.records.lock().acked.push((step.write, stamp, acked_at));
+            home.record(Time::START + acked_at, || Note::Reply { stamp, sent_at });
             let probe_write =
                 ProbeWrite { write: step.write, shard: written.shard, dot: written.dot };
             self.writes.lock().own.push(probe_write);

@@ -169,6 +169,15 @@ impl Probes {
                 session()?.renew()?,
             ))),
             Command::Close => session()?.close(),
+            Command::Record(time) => {
+                session()?.renew()?;
+                home.recorder.start(admin.host.now(), time);
+            }
+            Command::Notes => {
+                session()?.renew()?;
+                return Ok(Outcome::Notes(home.recorder.finish(admin.host.now())));
+            }
+            Command::Stop => renew_and_get_phase()?.cancel(),
             // The latencies of the phase's reads.
             Command::Waits => {
                 return Ok(Outcome::Waits(renew_and_get_phase()?.read_latencies.lock().clone()));
@@ -194,7 +203,7 @@ impl Probes {
                 admin.host.transfers.assume_load_until(admin.host.now() + time.min(LEASE));
             }
             Command::Ping { peers, count, pause } => {
-                return links::ping(&admin.host, &peers, count, pause).await;
+                return links::ping(&admin.host, &peers, count, pause).await.map(Outcome::Echoes);
             }
             Command::Fetch(peer, time) => {
                 return Ok(Outcome::Rate(links::fetch(&admin.host, peer, time).await));

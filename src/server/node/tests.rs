@@ -7,8 +7,8 @@ use super::Node;
 use crate::net::{NodeIdentity, Secret};
 use crate::protocol::boundary::{Reply, Request};
 use crate::protocol::config::Durability;
+use crate::protocol::shard::narration::recording::Note;
 use crate::server::config::{NodeConfig, StorageConfig};
-use crate::server::rpc::timeline::Note;
 
 /// Starts two in-memory nodes, of which the second dials the first. They push nothing, so only rounds carry writes.
 fn start_pair() -> (Node, Node) {

@@ -49,12 +49,12 @@ impl Replica {
                 net.record_has_data(|| has_data(shard));
             }
         }
-        if self.recorder.is_on() {
-            // The recorder keeps the node's timeline. A node that `quorumor dev` shows as stopped still runs, and only
-            // its packets are dropped. Its timeline must not show those messages as sent.
+        self.recorder.record(now, |recording| {
+            // A node that `quorumor dev` shows as stopped still runs, and only its packets are dropped. Its timeline
+            // must not show those messages as sent.
             let sends = if self.host.net().is_offline() { &[][..] } else { &output.send };
-            self.recorder.record_output(now, shard, sends);
-        }
+            recording.record_output(now, shard, &output.events, sends);
+        });
         output.send.drain(..).for_each(|send| self.send_paced(send));
         self.host.send_packets(shard.take_packets());
         // Update the sampled writes whose convergence time is being measured.

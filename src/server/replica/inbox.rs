@@ -222,10 +222,8 @@ impl Replica {
             Work::Agent(event) => return self.handle_agent_event(guarded, now, event),
         };
         let is_message = matches!(input, Input::Message(..));
-        if let Input::Message(peer, envelope) = &input
-            && self.recorder.is_on()
-        {
-            self.recorder.record_received(now, *peer, &envelope.message);
+        if let Input::Message(peer, envelope) = &input {
+            self.recorder.record(now, |it| it.record_received(now, *peer, &envelope.message));
         }
         // A timer's input carries the wall-clock time. Read that again, since the input may have waited in the inbox.
         let input = if let Input::Wake(_) = input { Input::Wake(wall()) } else { input };

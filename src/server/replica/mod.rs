@@ -46,7 +46,6 @@ use self::sharing::Sharing;
 use self::timers::Deadlines;
 use super::host::pending::Mailboxes;
 use super::host::{Host, wall};
-use super::rpc::timeline::Timeline;
 use crate::lock::Mutex;
 use crate::net;
 use crate::protocol::boundary::{Input, Output, Reply};
@@ -58,7 +57,9 @@ use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::order::ExecutionSite;
 use crate::protocol::shard::Shard;
+use crate::protocol::shard::narration::recording::{Note, Timeline};
 use crate::protocol::store::{Limit, Reader};
+use crate::protocol::time::Time;
 use crate::task;
 
 /// One node's copy of one shard, with everything that the server needs to run it.
@@ -102,7 +103,7 @@ pub(crate) struct Replica {
     /// Samples how long this replica's writes take to reach the peers.
     convergence: Convergence,
     /// Records the dashboard's timeline.
-    recorder: Recorder,
+    pub(crate) recorder: Recorder,
     /// The replica itself, for work on other threads.
     this: Weak<Self>,
 }
@@ -231,6 +232,11 @@ impl Replica {
     pub(crate) fn timeline(&self, cursor: Option<u64>, notes_max: usize) -> Timeline {
         let guard = self.lock();
         self.recorder.read(self.host.now(), guard.shard(), cursor, notes_max)
+    }
+
+    /// Adds a note to the recording, if there is one.
+    pub(crate) fn record(&self, now: Time, note: impl FnOnce() -> Note) {
+        self.recorder.record(now, |recording| recording.record(now, note));
     }
 
     pub(crate) fn peer_down(&self, peer: NodeId) {

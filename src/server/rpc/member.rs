@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::timeline::Timeline;
 use crate::net::LinkFault;
 use crate::protocol::cell::Key;
 use crate::protocol::cluster::report::NodeReport;
@@ -23,6 +22,7 @@ use crate::protocol::model::estimate::Quality;
 use crate::protocol::operation::{Answer, Mode, Operation};
 use crate::protocol::roster::State;
 use crate::protocol::shard::Shard;
+use crate::protocol::shard::narration::recording::Timeline;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Fingerprint;
 use crate::protocol::time::WallTime;

@@ -8,7 +8,6 @@ pub(crate) mod probe;
 pub(crate) mod recovery;
 pub(crate) mod redis;
 pub(crate) mod scripts;
-pub(crate) mod timeline;
 pub(crate) mod transfer;
 pub(crate) mod watch;
 

@@ -20,6 +20,7 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
 use crate::protocol::overlay::{Arrival, Overlay};
 use crate::protocol::profile::topology::Topology;
+use crate::protocol::shard::narration::recording::Timeline;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Fingerprint;
 
@@ -104,6 +105,12 @@ pub(crate) enum Command {
     /// Reserves the node for a link test, so that no other test or comparison runs at the same time. The reservation
     /// lasts for the given time, at most a [`LEASE`]. Zero releases it, and the same test then cannot renew it.
     Reserve(Duration),
+    /// Records the home replica's timeline for this long. This and the following commands need wire level 29.
+    Record(Duration),
+    /// Ends that recording, and returns [`Outcome::Notes`].
+    Notes,
+    /// Drops the phase's operations that have not been issued yet.
+    Stop,
 }
 
 /// The longest that a node sends packets for one [`Command::Ping`].
@@ -152,7 +159,7 @@ impl Command {
     pub(super) fn time_limit(&self) -> Duration {
         match self {
             Self::Switch => Duration::from_secs(65),
-            Self::Open(_) | Self::OpenHidden(_) | Self::Collect => 2 * LEASE,
+            Self::Open(_) | Self::OpenHidden(_) | Self::Collect | Self::Notes => 2 * LEASE,
             Self::Ping { peers, count, pause } => {
                 pause
                     .saturating_mul(u32::from(*count))
@@ -242,6 +249,8 @@ pub(crate) enum Outcome {
     Echoes(Vec<Echoes>),
     /// The rate of a `Fetch`, in bytes per second; `None` if the link is gone.
     Rate(Option<f32>),
+    /// `None` if the recording had ended already.
+    Notes(Option<Timeline>),
 }
 
 /// Why a [`Command`] was not carried out.

@@ -2,6 +2,7 @@
 //! error that says what to do next, and the exit code that scripts rely on.
 
 mod experiments;
+mod explaining;
 mod honesty;
 mod import;
 mod lecture;
@@ -339,4 +340,21 @@ fn no_usage_error_repeats_a_password() {
             done.stderr
         );
     }
+}
+
+/// No node listens at that address, so each refusal comes before the test.
+#[test]
+fn a_link_test_saves_over_nothing_but_a_profile() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let config = file(&folder, "node.toml", "name = 'ada'\n", 0o644);
+    let profile = file(&folder, "ours.toml", "description = 'a'\n", 0o644);
+    let nowhere = folder.path().join("missing/a.toml").display().to_string();
+    for (path, code, words) in [
+        (&config, 1, "is no network profile"),
+        (&nowhere, 1, "cannot write"),
+        (&profile, 3, "no node is listening"),
+    ] {
+        refuses(&["link", "test", "--http", "127.0.0.1:1", "--save", path], code, &[words]);
+    }
+    assert_eq!(fs::read_dir(folder.path()).expect("a folder of ours").count(), 2);
 }

@@ -149,6 +149,12 @@ fn one_way_delay_is_measured_with_clocks_minutes_apart() {
     );
     assert!((35.0..10_000.0).contains(&median), "{median} ms");
     assert!(number(&report["runs"][0]["clock_error_ms"]) >= 72.0);
+    // The recorded messages take the link's time too, and none runs backwards.
+    let arrows =
+        report["runs"][0]["explanation"]["writes"][0]["messages"].as_array().expect("a list");
+    let times =
+        Vec::from_iter(arrows.iter().map(|it| number(&it["received_ms"]) - number(&it["sent_ms"])));
+    assert!(times.len() >= 2 && times.iter().all(|ms| (0.0..10_000.0).contains(ms)), "{times:?}");
     assert!(!report["notes"].to_string().contains("stale"), "a second rate of stale reads");
     assert_eq!(world.status("ada")["strong"]["epoch"], 0);
     assert_restored(&world, &NAMES[..3], "eventual");
@@ -239,7 +245,8 @@ fn another_machine_needs_the_password_and_learns_the_slowest_peer() {
     }
     let flags = format!("10.77.0.2 --password-file password {SHORT}");
     let report = report(&mut compare(&world, "dan", &flags));
-    assert!(report["notes"].to_string().contains("slowest peer cyd"), "{}", report["notes"]);
+    let cause = &report["runs"][0]["explanation"]["cause"];
+    assert!(cause["kind"] == "distance" && cause["peers"][0] == "cyd", "{cause}");
 }
 
 #[test]

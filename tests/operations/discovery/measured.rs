@@ -85,7 +85,8 @@ fn an_attached_failover_waits_for_the_user_and_reports_the_catching_up() {
     );
     assert_restored(&world, &NAMES[..3], "eventual");
 
-    begin(&mut world, "failover --consistency strong --writes 500 --rate 20");
+    // The writes would last 250 s, which exceeds the patience of `ended`.
+    begin(&mut world, "failover --consistency strong --writes 5000 --rate 20");
     assert!(one_line(&world.said("compare")).contains("The primary is "));
     world.lan.plug("cyd", None);
     eventually("the dropout", || {
@@ -97,6 +98,7 @@ fn an_attached_failover_waits_for_the_user_and_reports_the_catching_up() {
         said.contains("strong mode, losing cyd") && said.contains("cyd caught up within"),
         "{said}"
     );
+    assert!(said.contains(r#""machines": [ { "name": "cyd", "down": [ [ "#), "{said}");
     assert_restored(&world, &NAMES[..3], "eventual");
 
     succeed(world.quorumor("ada").args(["mode", "strong"]));
@@ -109,7 +111,9 @@ fn a_link_test_finds_the_slow_member_and_its_profile_replays_it() {
     let world = cluster(3, plain);
     NAMES.iter().zip([20, 20, 1]).for_each(|(name, mbit)| limit(&world, name, mbit));
     let run = |line: &str| succeed(world.quorumor("bob").args(line.split(' ')));
-    let network: Value = serde_json::from_str(&run("link test --json --save ours.toml")).unwrap();
+    let done = finish(world.quorumor("bob").args("link test --json --save ours.toml".split(' ')));
+    assert!(done.status.success() && done.stderr.contains("Replayed"), "{}", done.stderr);
+    let network: Value = serde_json::from_str(&done.stdout).unwrap();
     let cyd = network["members"].as_array().unwrap().iter().find(|it| it["name"] == "cyd").unwrap();
     assert!(number(&cyd["sends_mbit"]) < 2.0, "{network}");
     let profile = fs::read_to_string(world.folder.path().join("ours.toml")).unwrap();
@@ -179,9 +183,13 @@ fn a_link_test_names_what_it_cannot_measure_and_fails() {
     });
     world.stop("eve");
     world.meet(&NAMES[..4]);
-    let done = finish(world.quorumor("dan").args(["link", "test"]));
+    let (path, good_profile) = (world.folder.path().join("ours.toml"), "description = 'good'");
+    fs::write(&path, good_profile).unwrap();
+    let done = finish(world.quorumor("dan").args(["link", "test", "--save", "ours.toml"]));
     let said = one_line(&done.stdout);
     assert_eq!(done.status.code(), Some(1), "{said}{}", done.stderr);
+    assert!(done.stderr.contains("ours.toml is unchanged"), "{}", done.stderr);
+    assert_eq!(fs::read_to_string(path).unwrap(), good_profile);
     for gap in [
         "ada is linked at an older",
         "eve is unreachable",

@@ -6,6 +6,7 @@ mod attach;
 mod clients;
 mod detour;
 mod directories;
+mod explained;
 mod first;
 mod graphs;
 mod invite;

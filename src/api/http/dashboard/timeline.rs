@@ -17,8 +17,8 @@ use crate::api::http::response::respond;
 use crate::api::http::shared::Caller;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::shard::narration::Narration;
+use crate::protocol::shard::narration::recording::Note;
 use crate::server::Node;
-use crate::server::rpc::timeline::Note;
 
 pub(super) async fn answer(
     node: &Node,
@@ -38,16 +38,16 @@ pub(super) async fn answer(
     let peers = timelines.into_iter().map(|(peer, captured_at, timeline)| {
         // A note is timed by its member's clock, which read `timeline.now` at our instant `captured_at`.
         let timed_json = |(noted_at, note): (Duration, Note)| {
-            let mut entry = to_json(note, shows_commands);
+            let mut entry = to_json(note, shows_commands)?;
             let age = timeline.now.saturating_sub(noted_at);
             entry["at"] = json!(uptime_ms(captured_at) - millis(age));
-            entry
+            Some(entry)
         };
         json!({
             "id": peer.to_string(),
             "cursor": timeline.cursor,
             "has_gaps": timeline.has_gaps,
-            "notes": timeline.notes.into_iter().map(timed_json).collect::<Value>(),
+            "notes": timeline.notes.into_iter().filter_map(timed_json).collect::<Value>(),
         })
     });
     let peers: Value = peers.collect();
@@ -68,8 +68,8 @@ fn parse(query: Option<&str>) -> Option<(Option<ShardId>, BTreeMap<NodeId, u64>)
 }
 
 /// Converts a note without its time. `identity` lets the page match a sent message with its receipt.
-fn to_json(note: Note, shows_commands: bool) -> Value {
-    match note {
+fn to_json(note: Note, shows_commands: bool) -> Option<Value> {
+    Some(match note {
         Note::Sent { to, identity, narration: Narration { kind, text, commands, slot } } => json!({
             "to": to.iter().map(NodeId::to_string).collect::<Value>(),
             "identity": identity,
@@ -85,5 +85,6 @@ fn to_json(note: Note, shows_commands: bool) -> Value {
             slots.iter_mut().filter(|_| !shows_commands).for_each(|slot| slot.commands.clear());
             json!({ "position": position, "slots": slots })
         }
-    }
+        Note::Request | Note::Reply { .. } | Note::Stored { .. } | Note::Synced(_) => return None,
+    })
 }

@@ -1,18 +1,22 @@
 //! Builds the part of an HTML page that answers a report's question, such as "What happens when a node fails?": the
-//! answer in prose, with bars for each row or with curves over a swept parameter.
+//! answer in prose, one picture, and the further figures that a report shows below them.
 //!
 //! A `Row` is the repeated runs of one configuration. A `View` selects the rows and metrics to show, a `Curve` lists
 //! rows with their values of the swept parameter, and a `Pen` is the colour and marker of one series. The template
 //! `answer.html` renders the result.
 
-use super::Figure;
 use super::axis::Axis;
-use super::chart::{Chart, FULL_WIDTH, HALF_WIDTH, Mark, Pen, THIRD_WIDTH};
+use super::chart::{Chart, FULL_WIDTH, HALF_WIDTH, Mark, Pen};
 use super::graph::Drawing;
+use super::{Figure, faults, one_write};
+use crate::lab::questions::choice::Findings;
+use crate::lab::questions::notes::Notes;
 use crate::lab::questions::view::{Curve, Plot, View};
 use crate::lab::results::plots::outages;
 use crate::lab::summary::criteria::{self, Metric};
+use crate::lab::summary::method;
 use crate::lab::summary::row::Row;
+use crate::lab::summary::saved::Comparison;
 use crate::lab::summary::sweep::Swept;
 
 /// The data of `answer.html`.
@@ -26,14 +30,30 @@ pub(super) struct Answer {
     pub(super) set_up: String,
     /// How to read the chart.
     pub(super) note: String,
+    pub(super) notes: Notes,
+    /// The figure beside the answer. Without one, the bars stand there.
+    pub(super) picture: Option<Picture>,
     /// The bar chart. `bars` is empty if the view is plotted as curves.
     pub(super) columns: Vec<Column>,
     pub(super) bars: Vec<BarRow>,
     /// The legend of `figures`: a label and a pen for each series.
     pub(super) keys: Vec<(String, Pen)>,
-    /// The other charts: curves instead of the bars, or a latency timeline in addition to them.
+    /// The other charts: further curves, or a latency timeline.
     pub(super) figures: Vec<Figure>,
 }
+
+/// A figure with its legend.
+pub(super) struct Picture {
+    pub(super) figure: Figure,
+    pub(super) keys: Vec<(String, Pen)>,
+}
+
+/// How to read the bars.
+pub(super) const BARS_NOTE: &str = "Bars: times are medians unless a title says otherwise, and thin lines span the runs. Each \
+    column has its own scale. A dash: not measured. Not reached: that request failed, or was unfinished at the deadline.";
+
+/// The most rows in a picture of recorded runs.
+const PANELS_MAX: usize = 4;
 
 /// One configuration in a bar chart, with a bar for each column.
 pub(super) struct BarRow {
@@ -70,12 +90,38 @@ pub(super) struct Column {
 }
 
 impl Answer {
-    /// Builds the answer for one view. `title_prefix` is empty unless the page shows two comparisons, and `text` is the
-    /// answer in prose.
-    pub(super) fn new(
+    /// Builds the answer of a comparison, followed by one without text for each further view. `title_prefix` is empty
+    /// unless the page shows two comparisons.
+    pub(super) fn all(
+        title_prefix: &str,
+        comparison: &Comparison,
+        pen_of: impl Fn(&Row) -> Pen,
+    ) -> Vec<Self> {
+        let findings = Findings::of(&comparison.rows, comparison.question.as_deref());
+        let answers = findings.views.iter().enumerate().map(|(index, view)| {
+            let is_subject = |row: &&Row| findings.subject.iter().any(|it| std::ptr::eq(*it, *row));
+            let has_subject = index == 0 && view.rows.iter().any(is_subject);
+            let mut pictured = view.rows.clone();
+            pictured.retain(|row| !has_subject || is_subject(row));
+            Self::of_view(title_prefix, view, &pictured, &pen_of)
+        });
+        let mut answers = Vec::from_iter(answers);
+        if let Some((answer, view)) = answers.first_mut().zip(findings.views.first()) {
+            // A no-break space keeps each unit on the line of its number.
+            answer.text = findings.text.replace(" %", "\u{a0}%");
+            answer.notes = findings.notes(&comparison.rows, &comparison.notes);
+            if view.rows.iter().all(|it| it.totals.conditions.external_system().is_none()) {
+                answer.set_up = method::set_up_sentence(&view.rows);
+            }
+        }
+        answers
+    }
+
+    /// `pictured` are the rows whose recordings the picture may show.
+    fn of_view(
         title_prefix: &str,
         view: &View<'_>,
-        text: &str,
+        pictured: &[&Row],
         pen_of: impl Fn(&Row) -> Pen,
     ) -> Self {
         let columns: Vec<_> =
@@ -83,8 +129,8 @@ impl Answer {
         let curves = view.topic.axis().into_iter().flat_map(|parameter| view.curves(parameter));
         let (labels, curves): (Vec<_>, Vec<_>) = curves.unzip();
         let mut legend = Vec::from_iter(labels.into_iter().zip((0..).map(Pen)));
-        let figures = match view.topic.plot {
-            Plot::Bars => Vec::new(),
+        let mut figures = match view.topic.plot {
+            Plot::Bars | Plot::Recordings => Vec::new(),
             Plot::BarsWithLatencyTimeline => {
                 // The legend names the rows in which a node fails. These have a scheduled fault, or come from a running
                 // cluster (`--attach`), where the user causes the failure by hand.
@@ -114,22 +160,39 @@ impl Answer {
         };
         let bars = view.rows.iter().filter(|_| curves.is_empty()).map(bar_row).collect();
         let title = format!("{title_prefix}{}", view.title());
-        // A no-break space keeps each percent sign on the line of its number.
-        let text = text.replace(" %", "\u{a0}%");
-        let has_set_up = !text.is_empty()
-            && view.rows.iter().all(|it| it.totals.conditions.external_system().is_none());
-        let set_up = if has_set_up {
-            crate::lab::summary::method::set_up_sentence(&view.rows)
-        } else {
-            String::new()
-        };
-        Self { title, text, set_up, note: view.note(), columns, bars, keys: legend, figures }
+        let picture = Picture::of_recordings(view, pictured).or_else(|| {
+            (!figures.is_empty())
+                .then(|| Picture { figure: figures.remove(0), keys: legend.clone() })
+        });
+        let note = view.note();
+        Self { title, note, picture, columns, bars, keys: legend, figures, ..Self::default() }
     }
 
-    /// Drops the bars if the answer also has a figure, such as the latency timeline.
-    pub(super) fn with_one_chart(mut self) -> Self {
-        self.bars.retain(|_| self.figures.is_empty());
-        self
+    /// Whether a report has more to show than the picture.
+    pub(super) fn has_more(&self) -> bool {
+        !self.figures.is_empty() || self.picture.is_some() && !self.bars.is_empty()
+    }
+}
+
+impl Picture {
+    /// Draws a write in each of the `rows`, or else their faults, if the view asks for that and they were recorded.
+    fn of_recordings(view: &View<'_>, rows: &[&Row]) -> Option<Self> {
+        if !matches!(view.topic.plot, Plot::Recordings | Plot::BarsWithLatencyTimeline) {
+            return None;
+        }
+        let mut rows = rows.to_vec();
+        rows.retain(|row| {
+            row.runs[0].detail.explanation.is_some() || row.runs[0].detail.fault_timeline.is_some()
+        });
+        if rows.iter().any(|row| row.runs[0].detail.fault_timeline.is_some()) {
+            rows.retain(|row| row.runs[0].detail.fault_timeline.is_some());
+        }
+        rows.truncate(PANELS_MAX);
+        rows.sort_by_key(|row| (row.runs[0].result.relies_on_rounds(), row.is_strong()));
+        let rows = Vec::from_iter(rows.into_iter().map(|row| (row, row.variant_label())));
+        let (figure, keys) =
+            faults::figure(&rows).or_else(|| Some((one_write::figure(&rows)?, Vec::new())))?;
+        Some(Self { figure, keys })
     }
 }
 
@@ -183,7 +246,6 @@ fn sweep_figures(parameter: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> 
     };
     let x = x.with_ticks_at(values);
     let rows = || curves.iter().flatten().map(|(_, row)| *row);
-    let size = if metrics.len() == 3 { THIRD_WIDTH } else { HALF_WIDTH };
     let figure = |metric: Metric, y_title: &'static str, is_log: bool| {
         let (mut chart, mut caption) =
             (median_curves(curves, metric), "Vertical lines span the runs.".to_owned());
@@ -220,12 +282,14 @@ fn sweep_figures(parameter: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> 
         } else {
             Axis::linear(y_title, highest(&y_values))
         };
-        Figure { title: metric.title, caption, svg: chart.svg(size, x.clone(), y) }
+        Figure { title: metric.title, caption, svg: chart.svg(HALF_WIDTH, x.clone(), y) }
     };
     let measured = metrics.iter().filter(|it| rows().any(|row| it.value(row).is_some()));
     let plots_costs_on_log_scale = matches!(parameter, Swept::Nodes | Swept::MissedWrites);
     let figures = measured.map(|&metric| {
         let (y_title, is_log) = match metric.unit {
+            // Against the logarithm of the size, logarithmic growth is then a straight line.
+            "ms" if parameter == Swept::Nodes => ("ms", false),
             "ms" => ("ms (log scale)", true),
             "%" => ("%", false),
             "B" if plots_costs_on_log_scale => ("Bytes (log scale)", true),

@@ -26,7 +26,7 @@ pub(super) struct Axis {
     pub(super) span: Range<f64>,
     /// The position and label of each tick.
     pub(super) ticks: Vec<(f64, String)>,
-    is_log: bool,
+    pub(super) is_log: bool,
 }
 
 impl Axis {

@@ -6,7 +6,9 @@
 
 use std::error::Error;
 
+use plotters::coord::Shift;
 use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use super::axis::Axis;
 
@@ -16,6 +18,15 @@ pub(super) const HALF_WIDTH: (u32, u32) = (1_260, 800);
 pub(super) const THIRD_WIDTH: (u32, u32) = (840, 680);
 
 const FONT_SIZE: u32 = 36;
+
+/// About the width of a character.
+pub(super) const CHAR_PIXELS: u32 = 21;
+
+/// The height of a chart's heading.
+const HEADING_PIXELS: u32 = 115;
+
+/// The length of an arrow's head, and half of its width.
+const ARROW_HEAD_PIXELS: (f64, f64) = (26.0, 9.0);
 
 /// The colour-blind-safe palette of Okabe and Ito, without its yellow.
 const COLOURS: [RGBColor; 7] = [
@@ -54,17 +65,40 @@ pub(super) enum Mark {
     /// A grey background polygon.
     Shade,
     Crosses,
+    /// From the first point to the second.
+    Arrow(Pen),
+    /// A thick horizontal line between two points, which stays visible if they are equal.
+    Bar(Pen),
+    /// Short vertical lines.
+    Tick(Pen),
+    /// Text that begins at the point.
+    Text(Pen, &'static str),
 }
 
-/// Marks in drawing order.
 #[derive(Debug, Default)]
-pub(super) struct Chart(Vec<(Mark, Vec<(f64, f64)>)>);
+pub(super) struct Chart {
+    /// In drawing order.
+    pub(super) marks: Vec<(Mark, Vec<(f64, f64)>)>,
+    /// A title, and a line below it.
+    pub(super) heading: Option<[String; 2]>,
+    /// Widens the room to the left of the y axis.
+    pub(super) label_area_pixels_min: u32,
+}
+
+/// Returns the room that the title and the longest label of a y axis need.
+pub(super) fn label_area_pixels(y: &Axis) -> u32 {
+    let label_chars = y.ticks.iter().map(|(_, label)| label.chars().count()).max().unwrap_or(0);
+    CHAR_PIXELS * label_chars as u32 + if y.title.is_empty() { 25 } else { 70 }
+}
 
 impl Pen {
     pub(super) const BLACK: Self = Self(COLOURS.len() - 1);
 
+    /// No series gets this pen.
+    pub(super) const GREY: Self = Self(usize::MAX);
+
     fn colour(self) -> RGBColor {
-        COLOURS[self.0 % COLOURS.len()]
+        if self == Self::GREY { RGBColor(120, 120, 120) } else { COLOURS[self.0 % COLOURS.len()] }
     }
 
     fn shape(self) -> &'static [(i32, i32)] {
@@ -86,7 +120,7 @@ impl Pen {
 impl Chart {
     pub(super) fn add(&mut self, mark: Mark, points: Vec<(f64, f64)>) {
         if !points.is_empty() {
-            self.0.push((mark, points));
+            self.marks.push((mark, points));
         }
     }
 
@@ -97,12 +131,12 @@ impl Chart {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.marks.is_empty()
     }
 
     /// Returns the x values and the y values of all points.
     pub(super) fn values(&self) -> (Vec<f64>, Vec<f64>) {
-        self.0.iter().flat_map(|(_, points)| points.iter().copied()).unzip()
+        self.marks.iter().flat_map(|(_, points)| points.iter().copied()).unzip()
     }
 
     /// The chart as an `<svg>` element. Plotters escapes the labels.
@@ -115,11 +149,19 @@ impl Chart {
     fn draw(&self, backend: SVGBackend<'_>, x: Axis, y: Axis) -> Result<(), Box<dyn Error>> {
         let root = backend.into_drawing_area();
         let (x_title, y_title) = (x.title, y.title);
-        let label_chars = y.ticks.iter().map(|(_, label)| label.chars().count()).max().unwrap_or(0);
-        // Room for the title of the y axis, and for its longest label.
-        let y_label_pixels = 70 + 21 * label_chars as u32;
+        let y_label_pixels = label_area_pixels(&y).max(self.label_area_pixels_min);
+        let font = ("sans-serif", FONT_SIZE * 5 / 4).into_font();
+        if let Some([title, summary]) = &self.heading {
+            root.draw(&Text::new(
+                title.as_str(),
+                (18, 14),
+                font.style(FontStyle::Bold).resize(52.0),
+            ))?;
+            root.draw(&Text::new(summary.as_str(), (18, 72), font.clone()))?;
+        }
         let mut chart = ChartBuilder::on(&root)
             .margin(18u32)
+            .margin_top(if self.heading.is_some() { 18 + HEADING_PIXELS } else { 18 })
             .margin_right(40u32)
             .x_label_area_size(100u32)
             .y_label_area_size(y_label_pixels)
@@ -128,50 +170,92 @@ impl Chart {
             .configure_mesh()
             .x_desc(x_title)
             .y_desc(y_title)
-            .label_style(("sans-serif", FONT_SIZE * 5 / 4))
+            .label_style(font.clone())
             .set_all_tick_mark_size(9u32)
             .axis_style(BLACK.stroke_width(2))
             .bold_line_style(RGBColor(222, 222, 222).stroke_width(2))
             .draw()?;
-        for (mark, points) in &self.0 {
+        for (mark, points) in &self.marks {
             let mut pixels: Vec<_> =
                 points.iter().map(|point| chart.backend_coord(point)).collect();
             pixels.dedup();
-            match *mark {
-                Mark::Line(pen) => {
-                    root.draw(&PathElement::new(pixels, pen.colour().stroke_width(5)))?
-                }
-                Mark::Dashed(pen) => {
-                    for dashes in
-                        DashedLineSeries::new(pixels, 14, 12, pen.colour().stroke_width(4))
-                    {
-                        root.draw(&dashes)?;
-                    }
-                }
-                Mark::Area(pen) => root.draw(&Polygon::new(pixels, pen.colour().filled()))?,
-                Mark::Shade => root.draw(&Polygon::new(pixels, BLACK.mix(0.13).filled()))?,
-                Mark::Markers(pen) => {
-                    for (x, y) in pixels {
-                        let corners: Vec<_> =
-                            pen.shape().iter().map(|(dx, dy)| (x + dx, y + dy)).collect();
-                        root.draw(&Polygon::new(corners, pen.colour().filled()))?;
-                    }
-                }
-                Mark::HollowMarkers(pen) => {
-                    for (x, y) in pixels {
-                        let closed = pen.shape().iter().chain(pen.shape().first());
-                        let corners = Vec::from_iter(closed.map(|(dx, dy)| (x + dx, y + dy)));
-                        root.draw(&Polygon::new(corners.clone(), WHITE.filled()))?;
-                        root.draw(&PathElement::new(corners, pen.colour().stroke_width(4)))?;
-                    }
-                }
-                Mark::Crosses => {
-                    for pixel in pixels {
-                        root.draw(&Cross::new(pixel, 15, BLACK.stroke_width(3)))?;
-                    }
-                }
-            }
+            mark.draw(&root, pixels, &font)?;
         }
         Ok(root.present()?)
     }
+}
+
+impl Mark {
+    /// Draws the mark at one or more points.
+    fn draw(
+        self,
+        root: &DrawingArea<SVGBackend<'_>, Shift>,
+        pixels: Vec<(i32, i32)>,
+        font: &FontDesc<'_>,
+    ) -> Result<(), Box<dyn Error>> {
+        let (first, last) = (pixels[0], pixels[pixels.len() - 1]);
+        match self {
+            Self::Line(pen) => {
+                root.draw(&PathElement::new(pixels, pen.colour().stroke_width(5)))?
+            }
+            Self::Dashed(pen) => {
+                for dashes in DashedLineSeries::new(pixels, 14, 12, pen.colour().stroke_width(4)) {
+                    root.draw(&dashes)?;
+                }
+            }
+            Self::Area(pen) => root.draw(&Polygon::new(pixels, pen.colour().filled()))?,
+            Self::Shade => root.draw(&Polygon::new(pixels, BLACK.mix(0.13).filled()))?,
+            Self::Markers(pen) => {
+                for (x, y) in pixels {
+                    let corners: Vec<_> =
+                        pen.shape().iter().map(|(dx, dy)| (x + dx, y + dy)).collect();
+                    root.draw(&Polygon::new(corners, pen.colour().filled()))?;
+                }
+            }
+            Self::HollowMarkers(pen) => {
+                for (x, y) in pixels {
+                    let closed = pen.shape().iter().chain(pen.shape().first());
+                    let corners = Vec::from_iter(closed.map(|(dx, dy)| (x + dx, y + dy)));
+                    root.draw(&Polygon::new(corners.clone(), WHITE.filled()))?;
+                    root.draw(&PathElement::new(corners, pen.colour().stroke_width(4)))?;
+                }
+            }
+            Self::Crosses => {
+                for pixel in pixels {
+                    root.draw(&Cross::new(pixel, 15, BLACK.stroke_width(3)))?;
+                }
+            }
+            Self::Arrow(pen) => {
+                root.draw(&PathElement::new(pixels, pen.colour().stroke_width(4)))?;
+                root.draw(&Polygon::new(arrow_head(first, last), pen.colour().filled()))?;
+            }
+            Self::Bar(pen) => {
+                let corners = [(first.0 - 1, first.1 - 10), (last.0 + 2, last.1 + 10)];
+                root.draw(&Rectangle::new(corners, pen.colour().filled()))?;
+            }
+            Self::Tick(pen) => {
+                for (x, y) in pixels {
+                    root.draw(&PathElement::new(
+                        [(x, y - 10), (x, y + 10)],
+                        pen.colour().stroke_width(4),
+                    ))?;
+                }
+            }
+            Self::Text(pen, text) => {
+                let style = font.color(&pen.colour()).pos(Pos::new(HPos::Left, VPos::Center));
+                root.draw(&Text::new(text, first, style))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the corners of the head of an arrow.
+fn arrow_head(tail: (i32, i32), tip: (i32, i32)) -> [(i32, i32); 3] {
+    let (sin, cos) = f64::from(tip.1 - tail.1).atan2(f64::from(tip.0 - tail.0)).sin_cos();
+    let (length, width) = ARROW_HEAD_PIXELS;
+    let corner = |side: f64| {
+        (tip.0 - (length * cos + side * sin) as i32, tip.1 - (length * sin - side * cos) as i32)
+    };
+    [tip, corner(width), corner(-width)]
 }

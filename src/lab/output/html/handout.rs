@@ -1,20 +1,18 @@
 //! The HTML page of `compare lecture` and `compare --peak`, meant as a handout for a class.
 //!
 //! It has a section for each *question* (a named experiment such as `compare failover`), with a heading, the answer in
-//! prose and one chart.
+//! prose and one picture. An appendix has the methods and the commands.
 
 use askama::Template;
 
 use super::answer::Answer;
 use super::chart::Pen;
 use crate::lab::output::peak::{COLUMNS, cells};
-use crate::lab::questions::choice::Findings;
+use crate::lab::questions::notes::Notes;
 use crate::lab::results::network::Network;
 use crate::lab::summary::lecture::Lecture;
 use crate::lab::summary::peak::{Report, Row};
-use crate::lab::summary::row::all_caveats;
 use crate::lab::summary::saved::{Comparison, SavedReport};
-use crate::lab::summary::warnings::FEW_WRITES;
 use crate::lab::summary::{method, row};
 use crate::text::counted;
 
@@ -25,17 +23,17 @@ struct Page<'a> {
     machine: String,
     notes: &'a [String],
     /// With `--attach`: the cluster's measured network.
-    network: Option<&'a Network>,
+    network: Option<(&'a Network, Notes)>,
     /// With `--attach`: the title of each question that was left out, and the command that runs it without the cluster.
     replays: &'a [(String, String)],
     sections: Vec<Section>,
+    has_bars: bool,
     /// The table of `--peak`, with its rows grouped by workload and mode.
     loads: Vec<&'a [Row]>,
 }
 
 struct Section {
     answer: Answer,
-    notes: Vec<String>,
     /// How the figures were measured.
     method: String,
     command: String,
@@ -47,6 +45,7 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[SavedReport]) -> String {
         SavedReport::FixedRate(comparison) => Section::of_fixed_rate(comparison),
         SavedReport::Peak(report) => Some(Section::of_peak(report)),
     });
+    let sections = Vec::from_iter(sections);
     let page = Page {
         title: "Replication, measured",
         machine: lecture.network.as_ref().map_or_else(
@@ -54,9 +53,10 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[SavedReport]) -> String {
             |_| format!("Quorumor {} on a running cluster", lecture.version),
         ),
         notes: &lecture.notes,
-        network: lecture.network.as_ref(),
+        network: lecture.network.as_ref().map(|it| (it, Notes::first_of(it.remarks()))),
         replays: &lecture.replays,
-        sections: sections.collect(),
+        has_bars: sections.iter().any(|it| it.answer.picture.is_none()),
+        sections,
         loads: Vec::new(),
     };
     page.to_string()
@@ -72,6 +72,7 @@ pub(crate) fn peak(report: &Report) -> String {
         network: None,
         replays: &[],
         sections: vec![Section::of_peak(report)],
+        has_bars: false,
         loads: rows.chunk_by(Row::has_same_load).collect(),
     };
     page.to_string()
@@ -84,21 +85,14 @@ fn describe_machine(version: &str, cores: usize) -> String {
 impl Section {
     /// Builds the section of a comparison at a fixed request rate. Returns `None` if the comparison has no rows.
     fn of_fixed_rate(comparison: &Comparison) -> Option<Self> {
-        let Findings { text, views } =
-            Findings::of(&comparison.rows, comparison.question.as_deref());
-        let view = views.first()?;
-        // A row's colour and marker follow from its position in the view.
+        let mut comparison = comparison.clone();
+        row::Row::shorten_labels(comparison.rows.iter_mut());
+        // A row's colour and marker follow from its position.
         let pen = |row: &row::Row| {
-            Pen(view.rows.iter().take_while(|it| !std::ptr::eq(**it, row)).count())
+            Pen(comparison.rows.iter().take_while(|it| !std::ptr::eq(*it, row)).count())
         };
-        let mut notes = [comparison.notes.clone(), all_caveats(&comparison.rows)].concat();
-        notes.extend(method::clock_error_note(&comparison.rows));
-        // The caveat that a p99 rests on too few writes matters only if the chart shows a p99.
-        let has_p99 = view.metrics().iter().any(|it| it.title.contains("p99"));
-        notes.retain(|it| has_p99 || !it.contains(FEW_WRITES));
         Some(Self {
-            answer: Answer::new("", view, &text, pen).with_one_chart(),
-            notes,
+            answer: Answer::all("", &comparison, pen).into_iter().next()?,
             method: method::description(&comparison.rows)?,
             command: comparison.command.clone(),
         })
@@ -107,7 +101,6 @@ impl Section {
     fn of_peak(report: &Report) -> Self {
         Self {
             answer: Answer::of_peak(report),
-            notes: report.all_notes(),
             method: report.legend(),
             command: report.command.clone(),
         }

@@ -56,8 +56,8 @@ fn timeline(timeline: &Timeline, pen: Pen) -> Figure {
     }
 }
 
-/// Draws a line from each sender of the write to its receiver: solid for a push, and dashed for an anti-entropy round.
-/// A vertical line marks the acknowledgement.
+/// Marks when each peer had the write. If its sender is known, a line leads there: solid for a push, and dashed for an
+/// anti-entropy round. A vertical line marks the acknowledgement.
 fn space_time(title: &'static str, write: &Propagation, pen: Pen) -> Figure {
     let names: Vec<_> = write.arrivals.iter().map(|(name, _)| name.as_str()).collect();
     let y = Axis::lanes(&names, 0.4);
@@ -65,19 +65,17 @@ fn space_time(title: &'static str, write: &Propagation, pen: Pen) -> Figure {
     let x = Axis::linear("Time since issue (ms)", last.max(write.ack_ms));
     let mut chart = Chart::default();
     let mut caption = format!("{} ms to all.", short(last));
-    if write.routes.iter().all(Option::is_none) {
-        caption += " The route was not recorded.";
-    }
     for (number, ((_, at), &(lane, _))) in write.arrivals.iter().zip(&y.ticks).enumerate() {
         if let Some(at) = *at {
-            // Without a recorded route, draw a push from the writer, which has lane 0.
-            let (sender, carrier) =
-                write.routes.get(number).copied().flatten().unwrap_or((0, Carrier::Push));
-            let reached_sender_at =
-                write.arrivals.get(sender).filter(|_| sender > 0).and_then(|(_, time)| *time);
-            let start = (reached_sender_at.unwrap_or(0.0), -(sender as f64));
-            let mark = if carrier == Carrier::Round { Mark::Dashed(pen) } else { Mark::Line(pen) };
-            chart.add(mark, vec![start, (at, lane)]);
+            if let Some((sender, carrier)) = write.routes.get(number).copied().flatten() {
+                // The writer has lane 0.
+                let reached_sender_at =
+                    write.arrivals.get(sender).filter(|_| sender > 0).and_then(|(_, time)| *time);
+                let start = (reached_sender_at.unwrap_or(0.0), -(sender as f64));
+                let mark =
+                    if carrier == Carrier::Round { Mark::Dashed(pen) } else { Mark::Line(pen) };
+                chart.add(mark, vec![start, (at, lane)]);
+            }
             chart.add(Mark::Markers(pen), vec![(at, lane)]);
         } else {
             chart.add(Mark::Crosses, vec![(x.span.end, lane)]);

@@ -10,10 +10,13 @@ mod answer;
 mod axis;
 mod chart;
 mod curves;
+mod faults;
 mod graph;
 pub(crate) mod handout;
 mod lanes;
 mod layouts;
+mod one_write;
+mod panel;
 mod scaling;
 mod standalone;
 
@@ -22,13 +25,12 @@ use askama::Template;
 use self::answer::Answer;
 use self::chart::Pen;
 use crate::lab::output::report::definitions;
-use crate::lab::questions::choice::Findings;
 use crate::lab::results::footprint::PLOTTED_RUNS_MAX;
 use crate::lab::results::plots::Plots;
 use crate::lab::summary::criteria::{format_median, format_range};
 use crate::lab::summary::method;
 use crate::lab::summary::ratios::Ratios;
-use crate::lab::summary::row::{Row, all_caveats, split_by};
+use crate::lab::summary::row::{Row, split_by};
 use crate::lab::summary::saved::Comparison;
 use crate::text::printable;
 
@@ -44,6 +46,9 @@ pub(crate) fn charts(comparison: &Comparison) -> Vec<(String, String)> {
 
 /// Builds the page's data and passes it to `use_page`. The page borrows from local variables, so it cannot be returned.
 fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> T) -> T {
+    let mut comparisons = comparisons.to_vec();
+    Row::shorten_labels(comparisons.iter_mut().flat_map(|it| &mut it.rows));
+    let comparisons = &comparisons[..];
     let tags = if comparisons.len() > 1 { ["A: ", "B: "] } else { ["", ""] };
     let sources: Vec<_> =
         comparisons.iter().zip(tags).map(|(it, tag)| Source::new(it, tag)).collect();
@@ -67,15 +72,8 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
     let pen_of = |row: &Row| {
         series.iter().find(|one| std::ptr::eq(one.row, row)).map_or(Pen::BLACK, |one| one.pen)
     };
-    let answers = sources.iter().flat_map(|source| {
-        let Comparison { rows, question, .. } = source.comparison;
-        let Findings { mut text, views } = Findings::of(rows, question.as_deref());
-        // A report's answer is one text and several *views*, each a chart or table. Only the first view gets the text,
-        // because `take` leaves it empty.
-        views
-            .into_iter()
-            .map(move |view| Answer::new(source.tag, &view, &std::mem::take(&mut text), pen_of))
-    });
+    let answers =
+        sources.iter().flat_map(|source| Answer::all(source.tag, source.comparison, pen_of));
     let page = Page {
         answers: answers.collect(),
         layouts: layouts.collect(),
@@ -117,13 +115,12 @@ struct Page<'a> {
     plotted_runs: usize,
 }
 
-/// One comparison on the page, with its method description and notes.
+/// One comparison on the page, with its method description.
 struct Source<'a> {
     comparison: &'a Comparison,
     /// The prefix `A: ` or `B: ` if the page shows two comparisons, or else empty.
     tag: &'static str,
     method: String,
-    notes: Vec<String>,
 }
 
 /// A result row, with the label and the pen (colour and marker) that it has throughout the page.
@@ -145,18 +142,25 @@ struct Section<'a> {
 struct Figure {
     title: &'static str,
     caption: String,
+    /// One `<svg>` element, or one for each panel.
     svg: String,
+}
+
+/// Returns a row's label as a heading.
+fn capitalized(label: &str) -> String {
+    let mut text = label.to_owned();
+    text.get_mut(..1).map(str::make_ascii_uppercase);
+    text
 }
 
 impl<'a> Source<'a> {
     fn new(comparison: &'a Comparison, tag: &'static str) -> Self {
         let rows = &comparison.rows;
-        let mut notes = [comparison.notes.clone(), all_caveats(rows)].concat();
-        notes.extend(method::clock_error_note(rows));
+        let mut method = method::description(rows).unwrap_or_default();
         if rows.iter().all(|row| row.runs[0].detail.plots.is_none()) {
-            notes.push(NO_PLOTS_NOTE.to_owned());
+            method = format!("{method} {NO_PLOTS_NOTE}");
         }
-        Self { comparison, tag, method: method::description(rows).unwrap_or_default(), notes }
+        Self { comparison, tag, method }
     }
 }
 

@@ -52,6 +52,7 @@ pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, Strin
     };
     // An `Answer` is the result of one named experiment (a *question*). Its `keys` are the legend of its figures.
     for answer in &page.answers {
+        answer.picture.iter().for_each(|it| add(&answer.title, &it.keys, Body::Figure(&it.figure)));
         answer.figures.iter().for_each(|it| add(&answer.title, &answer.keys, Body::Figure(it)));
         let columns = answer.bars.first().map_or(0, |row| row.bars.len());
         (0..columns).for_each(|column| add(&answer.title, &[], Body::Bars(answer, column)));
@@ -82,18 +83,34 @@ impl Sheet<'_> {
     fn height(&self) -> usize {
         self.top()
             + match self.body {
-                Body::Figure(_) => 420,
+                Body::Figure(figure) => figure.laid_out().1,
                 Body::Bars(answer, _) => 40 * answer.bars.len() + 10,
             }
     }
 }
 
 impl Figure {
-    /// Returns the chart's SVG without the width and height that precede `viewBox`, so that it fills the element around
-    /// it.
-    fn scalable(&self) -> String {
-        self.svg
-            .find("viewBox")
-            .map_or(self.svg.clone(), |start| format!("<svg {}", &self.svg[start..]))
+    /// Returns the figure's panels, placed two per row in a box that is 680 pixels wide, and the height of that box.
+    fn laid_out(&self) -> (String, usize) {
+        // Each panel begins with `<svg width="…" height="…" viewBox="0 0 width height"`.
+        let panels = self.svg.split_inclusive("</svg>").filter_map(|svg| {
+            let rest = &svg[svg.find("viewBox")?..];
+            let mut numbers = rest.split(['"', ' ']).skip(3).map(str::parse::<usize>);
+            Some((rest, numbers.next()?.ok()?, numbers.next()?.ok()?))
+        });
+        let panels = Vec::from_iter(panels);
+        let width = if panels.len() > 1 { 340 } else { 680 };
+        let (mut svg, mut top) = (String::new(), 0);
+        for row in panels.chunks(2) {
+            let height =
+                row.iter().map(|(_, own_width, own)| own * width / own_width).max().unwrap_or(0);
+            for ((rest, ..), left) in row.iter().zip([0, width]) {
+                svg += &format!(
+                    r#"<svg x="{left}" y="{top}" width="{width}" height="{height}" {rest}"#
+                );
+            }
+            top += height + 10;
+        }
+        (svg, top)
     }
 }

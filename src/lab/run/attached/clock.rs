@@ -55,7 +55,8 @@ impl Offset {
         duration(time - self.estimate() - elapsed_fraction * (later.estimate() - self.estimate()))
     }
 
-    fn estimate(self) -> f64 {
+    /// Returns the offset in seconds.
+    pub(super) fn estimate(self) -> f64 {
         self.low.midpoint(self.high)
     }
 }

@@ -12,8 +12,8 @@ use crate::lab::results::finished::Run;
 use crate::lab::results::statistics::milliseconds;
 use crate::server::rpc::probe::{Command, Outcome, Syncs};
 
-/// The beginning of the warning.
-const SLOW_DISK_WARNING: &str = "the disk decides the times";
+/// The beginning of the warning. A report finds it by this text.
+pub(in crate::lab) const SLOW_DISK: &str = "the disk decides the times";
 
 /// The shortest sync time that causes a warning. A faster sync takes no longer than the other steps of a write.
 const SLOW_SYNC_MS: f64 = 1.0;
@@ -54,9 +54,10 @@ impl Disks {
         Self(self.0.iter().filter_map(difference).collect())
     }
 
-    /// Records the sync time in `run`, with a warning if syncs explain at least half of the median time to an
-    /// acknowledgement.
-    pub(super) fn record_in(&self, run: &mut Run) {
+    /// Records the sync time in `run`. Adds a warning if syncs explain at least half of the median time to an
+    /// acknowledgement, unless recorded writes show their share. The warning names a disk that is twice as slow as the
+    /// median one.
+    pub(super) fn record_in(&self, run: &mut Run, names: &[String]) {
         run.detail.measures.sync_ms = self.median_ms(|_| true);
         let (awaited_sync_ms, syncs_per_write) = match run.result.consistency {
             Consistency::Strong => (run.detail.measures.sync_ms, SYNCS_PER_STRONG_WRITE),
@@ -65,23 +66,22 @@ impl Disks {
                 (self.median_ms(|syncs| syncs.is_always), SYNCS_PER_EVENTUAL_WRITE)
             }
         };
+        let is_explained = run.result.consistency == Consistency::Strong
+            && run.detail.explanation.as_ref().is_some_and(|it| it.steps.is_some());
         if let Some((sync_ms, ack_ms)) = awaited_sync_ms.zip(run.result.ack_ms.p50)
             && sync_ms >= SLOW_SYNC_MS
             && syncs_per_write * sync_ms >= ack_ms / 2.0
+            && !is_explained
         {
+            let slowest = self.means_ms(|_| true).pop().filter(|(ms, _)| *ms >= 2.0 * sync_ms);
+            let slowest =
+                slowest.map(|(ms, peer)| format!(", and of {} ms at {}", short(ms), names[peer]));
             run.detail.findings.push(format!(
-                "{SLOW_DISK_WARNING}: writes wait for syncs of {} ms each; a separate test cluster with --durability none and --secret-file leaves it out",
-                short(sync_ms)
+                "{SLOW_DISK}: writes wait for syncs of {} ms each{}; a separate test cluster with --durability none and --secret-file leaves it out",
+                short(sync_ms),
+                slowest.unwrap_or_default()
             ));
         }
-    }
-
-    /// Returns a sentence that names the peer with the slowest disk, or `None` if no peer has synced.
-    pub(super) fn describe(&self, names: &[String]) -> Option<String> {
-        let (slowest, peer) = self.means_ms(|_| true).pop().filter(|(mean, _)| *mean > 0.0)?;
-        let median = self.median_ms(|_| true).map(|it| format!(" (median peer: {} ms)", short(it)));
-        let (slowest, median) = (short(slowest), median.unwrap_or_default());
-        Some(format!("A disk sync took {slowest} ms at {}, the slowest{median}.", names[peer]))
     }
 
     /// Returns the median of `means_ms`, or `None` if that is 0.
@@ -126,6 +126,10 @@ mod tests {
         after(10).since(&after(0))
     }
 
+    fn names() -> [String; 3] {
+        ["ada", "bob", "cyd"].map(str::to_owned)
+    }
+
     #[test]
     fn the_disk_is_blamed_only_where_writes_wait_for_it() {
         use Consistency::{Eventual, Strong};
@@ -143,9 +147,9 @@ mod tests {
         ] {
             let mut run = Run::from(sample_run(0, 1));
             (run.result.consistency, run.result.ack_ms.p50) = (mode, Some(ack_ms));
-            disks(micros, is_always).record_in(&mut run);
+            disks(micros, is_always).record_in(&mut run, &names());
             let totals = Row::group(&[run]).remove(0).totals;
-            let caveat = totals.caveats.iter().find(|it| it.starts_with(SLOW_DISK_WARNING));
+            let caveat = totals.caveats.iter().find(|it| it.starts_with(SLOW_DISK));
             assert_eq!(
                 (totals.measures.sync_ms, caveat.is_some()),
                 (sync_ms, is_blamed),
@@ -156,12 +160,12 @@ mod tests {
     }
 
     #[test]
-    fn the_slowest_disk_is_named() {
-        let names = ["ada", "bob", "cyd"].map(str::to_owned);
-        assert_eq!(
-            disks([300, 22_000, 200], false).describe(&names).unwrap(),
-            "A disk sync took 22.0 ms at bob, the slowest (median peer: 0.300 ms)."
-        );
-        assert_eq!(disks([0; 3], false).describe(&names), None);
+    fn the_slowest_disk_is_named_only_if_it_stands_out() {
+        for (slowest, is_named) in [(22_000, true), (5_100, false)] {
+            let mut run = Run::from(sample_run(0, 1));
+            (run.result.consistency, run.result.ack_ms.p50) = (Consistency::Strong, Some(20.0));
+            disks([5_000, slowest, 4_000], false).record_in(&mut run, &names());
+            assert_eq!(run.detail.findings[0].contains("at bob"), is_named);
+        }
     }
 }

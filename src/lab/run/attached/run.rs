@@ -7,31 +7,35 @@
 //! 1. The *load phase* issues the planned writes, and measures convergence and cost.
 //! 2. The *read phase*, if needed, writes fresh keys and reads them at other peers, to measure stale reads.
 //!
+//! The module `explain` may add a third.
+//!
 //! Peers are identified by their numbers in the `Session`. The session writes only keys of its own, the *probe keys*,
 //! which are numbered too.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_io::Timer;
 
 use super::clock::Offset;
 use super::session::{ByPeer, POLL_INTERVAL, Session};
-use super::slowest::Delays;
 use super::{AttachError, MemberRpc};
 use crate::lab::plan::config::Spreading;
 use crate::lab::plan::point::Point;
 use crate::lab::plan::read_at::ReadAt;
 use crate::lab::plan::workload::PlannedWrite;
 use crate::lab::results::finished::Run;
-use crate::lab::results::record::{DeliveryHop, Measured, NodeEnd, Observed, ReachedBy, Recorder};
+use crate::lab::results::record::{
+    DeliveryHop, History, Measured, NodeEnd, Observed, ReachedBy, Recorder,
+};
 use crate::lab::results::result::Costs;
 use crate::lab::results::result::rounded;
 use crate::lab::results::staleness::Read;
 use crate::lab::results::statistics::Samples;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::ShardId;
-use crate::protocol::model::level::LEVEL_28;
+use crate::protocol::model::level::{LEVEL_28, LEVEL_29};
 use crate::server::rpc::member::Snapshot;
 use crate::server::rpc::probe::{
     Command, Outcome, Plan, ProbeWrite, Records, Step, VALUE_HEAD_BYTES, Variation, Writes,
@@ -57,14 +61,22 @@ pub(super) struct Runner<'a, R> {
     pub(super) layout: Option<Layout>,
 }
 
+/// The timed writes of a finished run.
+pub(super) struct Load {
+    /// The instant from which the times of `history` count.
+    pub(super) started_at: Instant,
+    pub(super) history: History,
+}
+
 /// A finished phase. All times count from its start, on the coordinator's clock.
 #[derive(Default)]
-struct Phase {
+pub(super) struct Phase {
+    started_at: Option<Instant>,
     records: ByPeer<Records>,
     arrivals: DotArrivals,
     costs: Costs,
     /// Bounds the error of a time difference between any two peers.
-    clock_error: Duration,
+    pub(super) clock_error: Duration,
 }
 
 /// The dots of a phase's writes, and when they reached each peer. Empty for a phase with reads, and below wire level
@@ -79,13 +91,18 @@ struct DotArrivals {
 }
 
 impl<R: MemberRpc> Runner<'_, R> {
-    /// Performs run number `run`, and adds the time that each write took to each peer to `delays`.
-    pub(super) async fn run(&self, run: usize, delays: &mut Delays) -> Result<Run, AttachError> {
+    /// Performs run number `run`. The load ends early once `is_over` is set.
+    pub(super) async fn run(
+        &self,
+        run: usize,
+        is_over: &AtomicBool,
+    ) -> Result<(Run, Load), AttachError> {
         let mut offsets = self.session.measure_clock_offsets().await?;
         let (live_at_start, node_names) = (self.session.live_peers(), self.session.names());
         let (plan, write_steps) = self.plan_writes(&live_at_start, run);
-        let load =
-            self.run_phase(&write_steps, self.point.config.value_bytes, &mut offsets).await?;
+        let load = self
+            .run_phase(&write_steps, self.point.config.value_bytes, &mut offsets, is_over)
+            .await?;
 
         // A write has reached a peer when the peer has its dot. If the nodes are too old to report dots, it has reached
         // the peer when the key has its stamp or a later one there.
@@ -94,7 +111,6 @@ impl<R: MemberRpc> Runner<'_, R> {
         let recorder = Recorder::with_reached_by(reached_by, node_names.len(), &plan);
         let (mut final_states, first_deliveries) =
             self.feed_recorder(&load, plan.len(), node_names.len(), &recorder);
-        delays.add(&recorder.history_at(load.records.keys().copied()));
         let sharded_result =
             self.layout.map(|layout| self.evaluate_shards(layout, &recorder, &load));
         if sharded_result.is_some() {
@@ -124,7 +140,8 @@ impl<R: MemberRpc> Runner<'_, R> {
             read_phase_steps = self.plan_reads(&write_steps, &load, &snapshots, read_window, seed);
             // A read recognizes its write by the beginning of the value.
             let value_bytes = point.config.value_bytes.max(VALUE_HEAD_BYTES);
-            read_phase = self.run_phase(&read_phase_steps, value_bytes, &mut offsets).await?;
+            read_phase =
+                self.run_phase(&read_phase_steps, value_bytes, &mut offsets, is_over).await?;
         }
 
         let clock_error = load.clock_error.max(read_phase.clock_error);
@@ -149,6 +166,7 @@ impl<R: MemberRpc> Runner<'_, R> {
             final_states,
             costs,
             node_names,
+            profile_node_zero: 0,
             clock_error,
             reads,
             first_deliveries,
@@ -162,7 +180,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         if read_at.is_some() {
             self.record_read_latencies(&read_phase_steps, read_phase.costs, &mut run).await?;
         }
-        Ok(run)
+        let history = recorder.history_at(load.records.keys().copied());
+        Ok((run, Load { started_at: load.started_at.unwrap_or_else(Instant::now), history }))
     }
 
     /// Plans the run's writes at the live peers. Also returns each write as a `Step`, with the peer that issues it.
@@ -369,11 +388,12 @@ impl<R: MemberRpc> Runner<'_, R> {
 
     /// Runs one phase: each of the `steps` at its peer. Then replaces the clock `offsets` with estimates taken
     /// afterwards.
-    async fn run_phase(
+    pub(super) async fn run_phase(
         &self,
         steps: &[(usize, Step)],
         value_bytes: usize,
         offsets: &mut ByPeer<Offset>,
+        is_over: &AtomicBool,
     ) -> Result<Phase, AttachError> {
         let (session, seed) = (self.session, fastrand::u64(..));
         let spreading = self.spreading.map(|it| (it.strategy, it.eager));
@@ -395,8 +415,16 @@ impl<R: MemberRpc> Runner<'_, R> {
             offsets.values().map(|offset| offset.error()).max().unwrap_or_default();
         let start = session.coordinator_time() + START_MARGIN + 2 * longest_one_way;
         session.request_all(|peer| Command::Start(offsets[&peer].to_peer(start))).await?;
-        let end = start + steps.last().map(|(_, step)| step.at).unwrap_or_default();
-        Timer::after(end.saturating_sub(session.coordinator_time())).await;
+        let started_at = Instant::now() + start.saturating_sub(session.coordinator_time());
+        let end = started_at + steps.last().map(|(_, step)| step.at).unwrap_or_default();
+        while Instant::now() < end {
+            // Older nodes cannot stop a phase.
+            if is_over.load(Ordering::Relaxed) && session.wire_level >= LEVEL_29 {
+                session.request_all(|_| Command::Stop).await?;
+                break;
+            }
+            Timer::at(end.min(Instant::now() + POLL_INTERVAL)).await;
+        }
 
         let deadline = Instant::now() + self.point.config.deadline;
         let mut traffic = self.await_convergence(deadline).await?;
@@ -418,7 +446,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         let losers: BTreeSet<_> = records.values().flat_map(|it| &it.losers).collect();
         let conflicts = arrivals.conflict_count.unwrap_or(losers.len()) as u64;
         let costs = Costs { messages, bytes, conflicts, seconds };
-        Ok(Phase { records, arrivals, costs, clock_error })
+        Ok(Phase { started_at: Some(started_at), records, arrivals, costs, clock_error })
     }
 
     /// Waits until the peers agree on the probe keys or the deadline passes. Returns the messages and bytes that they
@@ -495,7 +523,7 @@ impl<R: MemberRpc> Runner<'_, R> {
 
     /// Sends a command to the peers, a few at a time. The coordinator relays their requests in one message, and their
     /// responses in another, and both must stay small enough. Each peer's part has up to `entries_per_peer` entries.
-    async fn request_in_batches(
+    pub(super) async fn request_in_batches(
         &self,
         peers: &[usize],
         entries_per_peer: usize,

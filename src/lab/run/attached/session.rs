@@ -144,6 +144,12 @@ impl<'a, R: MemberRpc> Session<'a, R> {
         Ok(states.filter_map(|(peer, state)| Some((*peer, state?))).collect())
     }
 
+    /// Returns the live peers that answer a call. It waits for a silent one until its link ends, but does not drop it.
+    pub(super) async fn answering_peers(&self) -> Result<Vec<usize>, AttachError> {
+        let answers = self.send(&self.live_peers(), |_| Command::Renew).await?;
+        Ok(answers.into_iter().filter_map(|(peer, answer)| answer.map(|_| peer)).collect())
+    }
+
     /// Records that a peer has dropped out, so that it gets no further work. Fails for the coordinator, without which
     /// no peer can be reached.
     pub(super) fn drop_peer(&self, peer: usize, reason: &str) -> Result<(), AttachError> {

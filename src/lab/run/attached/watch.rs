@@ -4,14 +4,20 @@
 //! as the coordinator has no link to it, even if the `Session` has not noticed yet. It has caught up when it holds
 //! every write that the other peers held at its return.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_io::Timer;
+use futures_lite::future;
 
+use super::run::Load;
 use super::session::{ByPeer, COORDINATOR, POLL_INTERVAL, Session};
 use super::{AttachError, MemberRpc};
+use crate::lab::results::faults::{FaultTimeline, Machine};
 use crate::lab::results::finished::Dropout;
+use crate::lab::results::result::rounded;
 use crate::lab::results::statistics::milliseconds;
+use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::protocol::version::VersionVector;
@@ -20,6 +26,9 @@ use crate::server::rpc::member::Snapshot;
 /// The poll interval while no peer is unlinked or catching up. It can be long, because a silent peer loses its link
 /// only after about 2 s.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long an expected failure's run goes on after all peers have caught up.
+const AFTERMATH: Duration = Duration::from_secs(2);
 
 /// Records the dropouts of one run.
 pub(super) struct DropoutMonitor<'a, R> {
@@ -30,10 +39,14 @@ pub(super) struct DropoutMonitor<'a, R> {
     primaries: Vec<usize>,
     /// The latest absence of each peer that has dropped out.
     absences: ByPeer<Absence>,
+    /// Each change of the primary, as the coordinator sees it. With shards, that is the primary of its first shard.
+    primary_changes: Vec<(Instant, Option<usize>)>,
 }
 
 /// One period in which a peer had no link to the coordinator, and its recovery.
 struct Absence {
+    /// When the peer last answered. A link outlasts its peer by about 2 s, so this is known only if a failure is expected.
+    silent_from: Instant,
     /// The time of the last poll at which the peer had no link.
     last_unlinked_at: Instant,
     /// The time of the first such poll.
@@ -42,6 +55,12 @@ struct Absence {
     catch_up_targets: Option<Vec<Snapshot>>,
     /// The time from `last_unlinked_at` until the peer had caught up. `None` until then.
     catch_up_time: Option<Duration>,
+}
+
+impl Absence {
+    fn caught_up_at(&self) -> Option<Instant> {
+        Some(self.last_unlinked_at + self.catch_up_time?)
+    }
 }
 
 impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
@@ -53,7 +72,7 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
             .filter(|(peer, snapshot)| is_primary(ids[**peer], snapshot))
             .map(|(peer, _)| *peer)
             .collect();
-        Ok(Self { session, peers, primaries, absences: ByPeer::new() })
+        Ok(Self { session, peers, primaries, absences: ByPeer::new(), primary_changes: Vec::new() })
     }
 
     /// Returns the instructions for the user to cause a failure, in a run of this length.
@@ -74,28 +93,63 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
             ),
         };
         format!(
-            "Now unplug or stop one machine other than {}, and bring it back 5 s later. {primary_hint} The run ends in {} s.",
+            "Now unplug or stop one machine other than {}, and bring it back 5 s later. {primary_hint} The run ends once it has caught up, or in {} s.",
             names[COORDINATOR],
             length.as_secs()
         )
     }
 
-    /// Polls until an error occurs, so the caller races it against the run. With `excludes_dropouts`, a peer that drops
-    /// out gets no further work in the session.
+    /// Polls until an error occurs, so the caller races it against the run. With `expects_failure`, a peer that drops
+    /// out gets no further work in the session, and `is_over` is set once all such peers have caught up.
     pub(super) async fn run<T>(
         &mut self,
-        excludes_dropouts: bool,
+        expects_failure: bool,
         notify: &(dyn Fn(&str) + Sync),
+        is_over: &AtomicBool,
+    ) -> Result<T, AttachError> {
+        let (session, answered_at) = (self.session, Mutex::new(ByPeer::new()));
+        let call_peers = async {
+            if !expects_failure {
+                return future::pending().await;
+            }
+            loop {
+                let (sent_at, peers) = (Instant::now(), session.answering_peers().await?);
+                answered_at.lock().extend(peers.into_iter().map(|peer| (peer, sent_at)));
+                Timer::after(2 * POLL_INTERVAL).await;
+            }
+        };
+        future::or(call_peers, self.poll(expects_failure, notify, is_over, &answered_at)).await
+    }
+
+    async fn poll<T>(
+        &mut self,
+        expects_failure: bool,
+        notify: &(dyn Fn(&str) + Sync),
+        is_over: &AtomicBool,
+        answered_at: &Mutex<ByPeer<Instant>>,
     ) -> Result<T, AttachError> {
         let (session, ids, names) = (self.session, self.session.ids(), self.session.names());
         loop {
-            let is_idle = self.absences.values().all(|absence| absence.catch_up_time.is_some());
+            let caught_up_at =
+                Option::<Vec<_>>::from_iter(self.absences.values().map(Absence::caught_up_at));
+            let last_caught_up_at = caught_up_at.iter().flatten().max();
+            if expects_failure && last_caught_up_at.is_some_and(|at| at.elapsed() >= AFTERMATH) {
+                is_over.store(true, Ordering::Relaxed);
+            }
+            let is_idle = caught_up_at.is_some() && !expects_failure;
             Timer::after(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
             let polled_at = Instant::now();
             let Some(coordinator) = session.snapshots(&[COORDINATOR]).await?.remove(&COORDINATOR)
             else {
                 continue;
             };
+            let first_shard = coordinator.replicas.values().next();
+            let primary = first_shard.map_or(coordinator.primary, |replica| replica.primary);
+            let primary =
+                ids.iter().position(|id| Some(*id) == primary && !self.primaries.is_empty());
+            if self.primary_changes.last().is_none_or(|(_, last)| *last != primary) {
+                self.primary_changes.push((polled_at, primary));
+            }
             // `Snapshot::sent` has an entry for each of the coordinator's links.
             let (linked, unlinked): (Vec<usize>, Vec<usize>) =
                 self.peers.iter().partition(|peer| {
@@ -108,7 +162,12 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                     self.absences.get(&peer).filter(|absence| absence.catch_up_targets.is_none());
                 let first_unlinked_at =
                     ongoing.map_or(polled_at, |absence| absence.first_unlinked_at);
+                // A peer that was dropped gets no more calls, so the time of its last answer serves only once.
+                let silent_from = ongoing.map(|absence| absence.silent_from);
                 let absence = Absence {
+                    silent_from: silent_from
+                        .or(answered_at.lock().remove(&peer))
+                        .unwrap_or(polled_at),
                     last_unlinked_at: polled_at,
                     first_unlinked_at,
                     catch_up_targets: None,
@@ -118,7 +177,7 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 if is_first_dropout {
                     notify(&format!("{} has dropped out.", names[peer]));
                 }
-                if excludes_dropouts {
+                if expects_failure {
                     session.drop_peer(peer, "its link ended")?;
                 }
             }
@@ -144,6 +203,34 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 }
             }
         }
+    }
+
+    /// Returns the timeline of a run that has lasted `seconds`.
+    pub(super) fn timeline(&self, load: &Load, seconds: f64) -> FaultTimeline {
+        let time = |at: Instant| {
+            rounded(at.saturating_duration_since(load.started_at).as_secs_f64().min(seconds))
+        };
+        let machines = self.session.names().into_iter().enumerate().map(|(peer, name)| {
+            let absence = self.absences.get(&peer);
+            let down = absence.map(|it| {
+                let has_returned = it.catch_up_targets.is_some();
+                (
+                    time(it.silent_from),
+                    if has_returned { time(it.last_unlinked_at) } else { seconds },
+                )
+            });
+            let caught_up = absence.and_then(Absence::caught_up_at).map(time);
+            Machine {
+                name,
+                down: Vec::from_iter(down),
+                caught_up: Vec::from_iter(caught_up),
+                ..Machine::default()
+            }
+        });
+        let primaries =
+            Vec::from_iter(self.primary_changes.iter().map(|(at, it)| (time(*at), *it)));
+        // The peers report only how many writes lost a conflict.
+        FaultTimeline::new(machines.collect(), seconds, &primaries, &load.history, |_| false)
     }
 
     /// Returns the report's record of each peer that lost its link or was dropped from the session.

@@ -25,6 +25,9 @@ const WIRED: Machine =
 /// The rate of the access point.
 const MEDIUM_MBIT: f64 = 30.0;
 
+/// What a transfer has in flight at most, on average.
+const WINDOW_KBIT: f64 = 6_500.0;
+
 const BYTES_PER_MBIT: f64 = 125e3;
 
 /// A mock cluster that computes its answers from the `machines`. A member's id is its index there.
@@ -34,13 +37,17 @@ struct Lan {
     detour: Option<[usize; 2]>,
     /// The virtual time that the commands have taken so far.
     elapsed: Mutex<Duration>,
+    /// 1 if all rates vary a little, and 0 if only lossy transfers do.
+    noise: f64,
+    rng: Mutex<fastrand::Rng>,
 }
 
 impl Lan {
     /// Creates `size` machines: wired ones, followed by `last`.
     fn new(size: usize, last: &[Machine]) -> Self {
         let machines = [&vec![WIRED; size - last.len()], last].concat();
-        Self { machines, detour: None, elapsed: Mutex::default() }
+        let rng = Mutex::new(fastrand::Rng::with_seed(0));
+        Self { machines, detour: None, elapsed: Mutex::default(), noise: 0.0, rng }
     }
 
     /// Runs the link test through member 0, and returns its report as one line.
@@ -53,18 +60,50 @@ impl Lan {
         *self.elapsed.lock() <= self.machines[node.0 as usize].lifetime
     }
 
-    /// Returns the rate in Mbit/s of one of the concurrent `flows`: an equal share of its bottleneck.
-    fn rate(&self, (from, to): (usize, usize), flows: &[(usize, usize)]) -> f64 {
+    /// Returns the most that a transfer reaches on an empty medium, in Mbit/s: its share of both ports, what loss
+    /// leaves of its congestion window, and what fits into its flow-control window.
+    fn demand(&self, (from, to): (usize, usize), flows: &[(usize, usize)]) -> f64 {
+        let [sender, receiver] = [from, to].map(|it| self.machines[it]);
+        let sent = sender.mbit / flows.iter().filter(|flow| flow.0 == from).count() as f64;
+        let received = receiver.mbit / flows.iter().filter(|flow| flow.1 == to).count() as f64;
+        let round_trip_ms = 2.0 * (sender.delay_ms + receiver.delay_ms);
+        let luck = 0.5 + self.rng.lock().f64();
+        let congestion_kbit = luck * 40.0 / (sender.loss + receiver.loss).sqrt();
+        sent.min(received).min(congestion_kbit.min(WINDOW_KBIT) / round_trip_ms)
+    }
+
+    /// Returns the rate in Mbit/s of each of the concurrent `flows`. They share the air equally, and what one cannot use
+    /// goes to the others. Each then loses up to 8 % on a wire, and up to 2 % in the air.
+    fn rates(&self, flows: &[(usize, usize)]) -> BTreeMap<(usize, usize), f64> {
         // A transfer crosses the air once for each wireless end.
-        let crossings = |&(sender, receiver): &(usize, usize)| {
-            [sender, receiver].into_iter().filter(|end| self.machines[*end].is_wireless).count()
+        let crossings = |&(from, to): &(usize, usize)| {
+            [from, to].into_iter().filter(|end| self.machines[*end].is_wireless).count() as f64
         };
-        let flows_from = flows.iter().filter(|(sender, _)| *sender == from).count();
-        let flows_to = flows.iter().filter(|(_, receiver)| *receiver == to).count();
-        let sent = self.machines[from].mbit / flows_from as f64;
-        let received = self.machines[to].mbit / flows_to as f64;
-        let air = MEDIUM_MBIT / flows.iter().map(crossings).sum::<usize>() as f64;
-        sent.min(received).min(if crossings(&(from, to)) > 0 { air } else { f64::MAX })
+        let mut rates = Vec::from_iter(flows.iter().map(|flow| (*flow, self.demand(*flow, flows))));
+        // A transfer that fills the air or a port builds a queue. A lossy one behind it then gets a tenth of its rate.
+        let is_lossy =
+            |(from, to): (usize, usize)| self.machines[from].loss + self.machines[to].loss > 0.0;
+        let queues_behind = |flow: &(usize, usize), other: &(usize, usize)| {
+            let is_fast = [other.0, other.1].iter().all(|it| self.machines[*it].mbit >= WIRED.mbit);
+            let fills_port =
+                is_fast && crossings(other) == 0.0 && (other.0 == flow.1 || other.1 == flow.0);
+            !is_lossy(*other) && (fills_port || crossings(flow) * crossings(other) > 0.0)
+        };
+        for (flow, rate) in rates.iter_mut().filter(|(flow, _)| is_lossy(*flow)) {
+            *rate /= if flows.iter().any(|other| queues_behind(flow, other)) { 10.0 } else { 1.0 };
+        }
+        rates.sort_by(|one, other| one.1.total_cmp(&other.1));
+        let (mut air, mut shares) = (MEDIUM_MBIT, flows.iter().map(crossings).sum::<f64>());
+        for (flow, rate) in &mut rates {
+            let count = crossings(flow);
+            if count > 0.0 {
+                *rate = rate.min(air / shares);
+                (air, shares) = (air - count * *rate, shares - count);
+            }
+            *rate *=
+                1.0 - self.noise * self.rng.lock().f64() * if count > 0.0 { 0.02 } else { 0.08 };
+        }
+        rates.into_iter().collect()
     }
 
     /// Returns the echoes of `count` pings between two machines. Each ping crosses both machines' links twice.
@@ -81,7 +120,7 @@ impl Lan {
         &self,
         member: usize,
         command: &Command,
-        flows: &[(usize, usize)],
+        rates: &BTreeMap<(usize, usize), f64>,
     ) -> (Outcome, Duration) {
         let ids = || (0..self.machines.len() as u128).map(NodeId);
         let outcome = match command {
@@ -91,7 +130,7 @@ impl Lan {
                 return (Outcome::Echoes(echoes.collect()), time);
             }
             Command::Fetch(from, time) => {
-                let rate = self.is_up(*from).then(|| self.rate((from.0 as usize, member), flows));
+                let rate = self.is_up(*from).then(|| rates[&(from.0 as usize, member)]);
                 return (Outcome::Rate(rate.map(|mbit| (mbit * BYTES_PER_MBIT) as f32)), *time);
             }
             Command::Describe => Outcome::Described(Description {
@@ -118,10 +157,10 @@ impl MemberRpc for Lan {
             Request::Probe(_, Command::Fetch(from, _)) => Some((from.0 as usize, to.0 as usize)),
             _ => None,
         }));
-        let mut longest = Duration::ZERO;
+        let (rates, mut longest) = (self.rates(&flows), Duration::ZERO);
         let each = Vec::from_iter(requests.iter().map(|(node, request)| {
             let Request::Probe(_, command) = request else { return None };
-            let (outcome, time) = self.serve(node.0 as usize, command, &flows);
+            let (outcome, time) = self.serve(node.0 as usize, command, &rates);
             longest = longest.max(time);
             let timing = Timing { caller: Default::default(), callee: Default::default() };
             self.is_up(*node).then_some((Response::Probe(Ok(outcome)), timing))
@@ -179,4 +218,39 @@ fn a_member_that_drops_out_is_named_and_no_other() {
     let error =
         Lan::new(3, &[slow, slow, leaving(1e3, 4)]).run_link_test().unwrap_err().to_string();
     assert!(error.starts_with("m2 dropped out"), "{error}");
+}
+
+#[test]
+fn loss_at_one_laptop_neither_hides_the_medium_nor_puts_a_wired_member_on_it() {
+    let laptop = Machine { is_wireless: true, delay_ms: 4.0, ..WIRED };
+    let cable = Machine { is_wireless: false, mbit: MEDIUM_MBIT, ..laptop };
+    let mut found = 0;
+    for seed in 0..100 {
+        let measure = |machine: Machine| {
+            let lan = Lan::new(5, &[machine, Machine { loss: 0.05, ..machine }]);
+            let lan = Lan { noise: 1.0, rng: Mutex::new(fastrand::Rng::with_seed(seed)), ..lan };
+            let network = future::block_on(measure(&lan, NodeId(0), &|_| ())).unwrap();
+            let wireless = network.members.iter().filter(|it| it.wireless);
+            (Vec::from_iter(wireless.map(|it| it.name.clone())), network.unsure_of_medium)
+        };
+        let (wireless, unsure) = measure(laptop);
+        assert!(wireless == ["m3", "m4"] || wireless.is_empty() && unsure == ["m4"], "{seed}");
+        found += wireless.len() / 2;
+        assert!(measure(cable).0.is_empty(), "{seed}");
+    }
+    assert!(found >= 95, "{found}");
+}
+
+#[test]
+fn a_rate_that_the_round_trip_limits_is_a_lower_bound() {
+    let near = Machine { mbit: 1e3, ..WIRED };
+    let lan = Lan::new(4, &[near, near, near, Machine { delay_ms: 20.0, ..near }]);
+    let report = lan.run_link_test().unwrap();
+    assert!(report.contains("is the round trip of m3:"), "{report}");
+    assert!(
+        report.contains(">162 >162") && report.contains("links of m3 may be faster"),
+        "{report}"
+    );
+    let text = future::block_on(measure(&lan, NodeId(0), &|_| ())).unwrap().profile_toml();
+    assert!(!text.contains("162"), "{text}");
 }

@@ -94,7 +94,9 @@ fn apply_load(
     setup: Setup,
     load: &Load,
 ) -> Result<LoadResult, String> {
-    let sequence = load.load_pipelines(routes, setup.workload);
+    let any_node = Routes { layout: None, replicas: vec![(0..nodes.len()).collect()] };
+    let sequence =
+        load.load_pipelines(if setup.plain_clients { &any_node } else { routes }, setup.workload);
     let other_replicas = setup.layout.replicas - 1;
     let threads = CLIENT_THREADS.into_iter().find(|count| 2 * count <= cores()).unwrap_or(1);
     // The connections from one client thread to each node. Their total is rounded up, so that each of a node's threads

@@ -171,7 +171,7 @@ impl Narration {
 
 /// Returns an id that sender and receiver both derive from a message, to pair its send with its receipt. Messages with
 /// equal ids are paired in order.
-pub(crate) fn pairing_id(message: &Message) -> u32 {
+pub(super) fn pairing_id(message: &Message) -> u32 {
     let detail = match message {
         Message::Push { writes, .. } => {
             writes.first().map_or(0, |write| write.stamp.origin.0 ^ write.seq)

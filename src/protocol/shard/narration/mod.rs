@@ -1,4 +1,4 @@
-//! Messages, log slots and version vectors in plain words, for the dashboard's timeline.
+//! Messages, log slots and version vectors in plain words, for the timeline that `recording` keeps.
 //!
 //! Keys and values appear only in fields named `commands`. The dashboard can thus remove those fields for a viewer who
 //! may not read the data, and show the rest.
@@ -7,13 +7,15 @@
 
 mod commands;
 mod messages;
+pub(crate) mod recording;
 
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::Origin;
-pub(crate) use messages::{Narration, pairing_id};
+use messages::pairing_id;
+pub(crate) use messages::{Kind, Narration};
 
 /// How many writers of a version vector are shown, and how many of each one's latest ranges.
 const WRITERS_MAX: usize = 16;
@@ -27,7 +29,7 @@ const RECORDS_MAX: usize = 128;
 pub(crate) struct Position {
     mode: Mode,
     /// Present only at a voter in strong mode.
-    pub(crate) log: Option<LogPosition>,
+    log: Option<LogPosition>,
     /// The version vector's entries for the members' current origins and for the log. It is empty in strong mode.
     vector: Vec<OriginRanges>,
 }
@@ -36,7 +38,7 @@ pub(crate) struct Position {
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct LogPosition {
     recorded: u64,
-    pub(crate) committed: u64,
+    committed: u64,
     applied: u64,
     is_primary: bool,
 }
@@ -60,7 +62,7 @@ pub(crate) struct Slot {
 }
 
 impl Position {
-    pub(crate) fn of(shard: &Shard) -> Self {
+    fn of(shard: &Shard) -> Self {
         let (mode, hard_state) = (shard.mode(), shard.strong.hard_state());
         if mode == Mode::Strong {
             let log = shard.strong.log().group().map(|group| LogPosition {
@@ -91,7 +93,7 @@ impl Position {
 
 impl Slot {
     /// The latest slots that a voter has recorded after slot `after`.
-    pub(crate) fn latest(shard: &Shard, after: u64) -> Vec<Self> {
+    fn latest(shard: &Shard, after: u64) -> Vec<Self> {
         let slots = shard.strong.log().group().map(|group| group.latest_slots(RECORDS_MAX));
         // The log's own indexes start at 0, so index `after` is the slot that is shown as `after + 1`.
         let slots = slots.unwrap_or_default().split_off(&after).into_iter();

@@ -21,6 +21,7 @@ use crate::protocol::record::Append;
 use crate::protocol::recovery::Recovery;
 use crate::protocol::roster::State as MemberState;
 use crate::protocol::shard::Shard;
+use crate::protocol::shard::narration::recording::Note;
 use crate::server::config::StorageConfig;
 use crate::server::config::error::StartError;
 use crate::server::host::identity::{LoadedIdentity, UnsavedIdentity, load_identity};
@@ -147,7 +148,11 @@ fn journal_options(storage: &StorageConfig, replicas: Arc<AttachedReplicas>) -> 
         on_durable: Box::new(move |position| {
             let replicas = live_replicas(&replicas);
             // All replicas share one `Durable`.
-            if let Some(durable) = replicas.first().and_then(|first| first.durable.as_ref()) {
+            if let Some(first) = replicas.first()
+                && let Some(durable) = &first.durable
+            {
+                // Only an unpartitioned node's syncs are drawn, and it has one replica.
+                first.record(first.host.now(), || Note::Synced(durable.journal.counts().sync_last));
                 durable.on_synced();
             }
             replicas.iter().for_each(|replica| replica.on_synced(position));

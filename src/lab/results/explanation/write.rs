@@ -1,0 +1,273 @@
+//! One recorded write: the messages and disk syncs that belong to it, and the chain of them that its time depended on.
+//!
+//! A message belongs to a write if it brought the write to a peer, or caused a message that did. In strong mode, so do
+//! the way to the primary and all messages about the write's slot.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::pairing::{Conversation, Message, Place};
+use crate::lab::results::result::rounded;
+use crate::lab::results::statistics::milliseconds;
+use crate::protocol::shard::narration::Kind;
+use crate::protocol::shard::narration::recording::Note;
+use crate::protocol::stamp::Stamp;
+
+/// A write that reached all peers. Times are in ms from its request, and peers are indexes into `peers`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct RecordedWrite {
+    pub(in crate::lab) peers: Vec<Peer>,
+    pub(in crate::lab) writer: usize,
+    /// The peer that ordered the write, in strong mode.
+    pub(in crate::lab) primary: Option<usize>,
+    pub(in crate::lab) reply_ms: f64,
+    /// In the order in which they were sent.
+    pub(in crate::lab) messages: Vec<Arrow>,
+    pub(in crate::lab) syncs: Vec<Sync>,
+    /// Whether notes were dropped, so that messages may be missing.
+    pub(in crate::lab) is_partial: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct Peer {
+    pub(in crate::lab) name: String,
+    /// When the write became visible there.
+    pub(in crate::lab) stored_ms: f64,
+}
+
+/// A message between two peers.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct Arrow {
+    pub(in crate::lab) kind: Kind,
+    pub(in crate::lab) from: usize,
+    pub(in crate::lab) to: usize,
+    pub(in crate::lab) sent_ms: f64,
+    pub(in crate::lab) received_ms: f64,
+}
+
+/// A sync of a peer's journal.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct Sync {
+    pub(in crate::lab) peer: usize,
+    pub(in crate::lab) began_ms: f64,
+    pub(in crate::lab) ended_ms: f64,
+}
+
+/// How a write's time to all peers divides. What is left of `total_ms` was spent in the nodes, mostly on waits.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct Steps {
+    pub(in crate::lab) total_ms: f64,
+    /// How many messages followed each other.
+    pub(in crate::lab) hops: usize,
+    pub(in crate::lab) network_ms: f64,
+    pub(in crate::lab) disk_ms: f64,
+}
+
+/// A part of a write's critical path.
+#[derive(Clone, Copy)]
+pub(super) enum Step {
+    Message(Arrow),
+    Sync(Sync),
+}
+
+impl RecordedWrite {
+    /// Returns the writes whose reply was noted, and which every peer has stored. `names` is by peer number.
+    pub(super) fn all_in(conversation: &Conversation<'_>, names: &[String]) -> Vec<Self> {
+        let notes = || (0..conversation.peers.len()).flat_map(|peer| conversation.notes_of(peer));
+        // For each write, where each peer first noted it, and in which slot.
+        let mut stores = BTreeMap::<Stamp, BTreeMap<_, _>>::new();
+        for (place, note) in notes() {
+            if let Note::Stored { stamp, slot } = note {
+                stores.entry(*stamp).or_default().entry(place.0).or_insert((place, *slot));
+            }
+        }
+        let writes = notes().filter_map(|(reply, note)| {
+            let Note::Reply { stamp, sent_at } = note else { return None };
+            let stores = Vec::from_iter(stores.get(stamp)?.values().copied());
+            let start = conversation.common_time(reply.0, *sent_at);
+            let selection = Selection { conversation, start, reply, stores };
+            (selection.stores.len() == conversation.peers.len()).then(|| selection.to_write(names))
+        });
+        writes.collect()
+    }
+
+    pub(in crate::lab) fn to_all_ms(&self) -> f64 {
+        self.peers.iter().map(|peer| peer.stored_ms).fold(0.0, f64::max)
+    }
+
+    /// Whether the writer is not the primary. Eventual mode has no primary, so there any write counts.
+    pub(in crate::lab) fn is_from_backup(&self) -> bool {
+        self.primary != Some(self.writer)
+    }
+
+    /// Whether all indexes are those of peers, which a file may get wrong.
+    pub(in crate::lab) fn is_consistent(&self) -> bool {
+        let ends = self.messages.iter().flat_map(|arrow| [arrow.from, arrow.to]);
+        let indexes = ends.chain(self.syncs.iter().map(|sync| sync.peer)).chain(self.primary);
+        indexes.chain([self.writer]).all(|index| index < self.peers.len())
+    }
+
+    /// Returns the peers on the critical path.
+    pub(in crate::lab) fn critical_peers(&self) -> Vec<usize> {
+        self.critical_path().iter().map(|step| step.end().0).collect()
+    }
+
+    pub(super) fn steps(&self) -> Steps {
+        let path = self.critical_path();
+        let messages = || path.iter().filter(|step| matches!(step, Step::Message(_)));
+        let network_ms = messages().map(Step::ms).sum();
+        let disk_ms = path.iter().map(Step::ms).sum::<f64>() - network_ms;
+        Steps {
+            total_ms: self.to_all_ms(),
+            hops: messages().count(),
+            network_ms: rounded(network_ms),
+            disk_ms: rounded(disk_ms),
+        }
+    }
+
+    /// Walks back from the last peer to store the write, each time to the message or sync that had ended last there.
+    pub(super) fn critical_path(&self) -> Vec<Step> {
+        let mut unused = Vec::from_iter(self.syncs.iter().copied().map(Step::Sync));
+        unused.extend(self.messages.iter().copied().map(Step::Message));
+        let last_peer = self.peers.iter().position(|peer| peer.stored_ms == self.to_all_ms());
+        let (mut path, mut at) = (Vec::new(), (last_peer.unwrap_or(0), self.to_all_ms()));
+        loop {
+            let ends = unused.iter().map(Step::end).enumerate();
+            let earlier = ends.filter(|(_, (peer, ms))| *peer == at.0 && *ms <= at.1);
+            let Some((index, _)) = earlier.max_by(|(_, a), (_, b)| a.1.total_cmp(&b.1)) else {
+                return path;
+            };
+            let step = unused.remove(index);
+            at = step.start();
+            path.push(step);
+        }
+    }
+}
+
+impl Step {
+    pub(super) fn ms(&self) -> f64 {
+        self.end().1 - self.start().1
+    }
+
+    fn start(&self) -> (usize, f64) {
+        match self {
+            Self::Message(arrow) => (arrow.from, arrow.sent_ms),
+            Self::Sync(sync) => (sync.peer, sync.began_ms),
+        }
+    }
+
+    fn end(&self) -> (usize, f64) {
+        match self {
+            Self::Message(arrow) => (arrow.to, arrow.received_ms),
+            Self::Sync(sync) => (sync.peer, sync.ended_ms),
+        }
+    }
+}
+
+/// Picks one write's notes out of a conversation.
+struct Selection<'a> {
+    conversation: &'a Conversation<'a>,
+    /// The time of the request.
+    start: f64,
+    reply: Place,
+    /// For each peer, its `Stored` note, and at a voter the write's slot.
+    stores: Vec<(Place, Option<u64>)>,
+}
+
+impl Selection<'_> {
+    fn to_write(&self, names: &[String]) -> RecordedWrite {
+        let peers = self.conversation.peers;
+        // The primary is the first voter to apply a slot. Those that apply it later may apply more slots with it.
+        let first_voter = self.stores.iter().filter_map(|(place, slot)| Some((*place, (*slot)?)));
+        let first_voter = first_voter.min_by(|a, b| self.ms(a.0).total_cmp(&self.ms(b.0)));
+        let (mut receipts, has_unpaired) = self.carriers();
+        if let Some((stored, slot)) = first_voter {
+            receipts.extend(self.log_messages(stored.0, slot));
+        }
+        let mut messages = Vec::from_iter(receipts.iter().map(|receipt| {
+            let Message { sent, received, kind, .. } = self.conversation.messages[receipt];
+            let (sent_ms, received_ms) = (self.ms(sent), self.ms(received).max(self.ms(sent)));
+            Arrow { kind, from: sent.0, to: received.0, sent_ms, received_ms }
+        }));
+        messages.sort_by(|one, other| one.sent_ms.total_cmp(&other.sent_ms));
+        let proposer = messages.iter().find(|it| it.kind == Kind::Proposal).map(|it| it.from);
+        let peer = |(place, _): &(Place, _)| Peer {
+            name: names[peers[place.0].number].clone(),
+            stored_ms: self.ms(*place),
+        };
+        let mut write = RecordedWrite {
+            peers: self.stores.iter().map(peer).collect(),
+            writer: self.reply.0,
+            primary: proposer.or(first_voter.map(|(stored, _)| stored.0)),
+            reply_ms: self.ms(self.reply),
+            messages,
+            syncs: Vec::new(),
+            is_partial: has_unpaired || peers.iter().any(|peer| peer.timeline.has_gaps),
+        };
+        write.syncs = (0..peers.len()).flat_map(|peer| self.awaited_syncs(&write, peer)).collect();
+        write
+    }
+
+    /// Returns the time of a note in ms from the request.
+    fn ms(&self, place: Place) -> f64 {
+        rounded(self.conversation.time(place) - self.start)
+    }
+
+    /// Returns the receipts of the messages that brought the write to each peer, and of those that caused them. Also
+    /// returns whether the sender's note of one is missing.
+    fn carriers(&self) -> (BTreeSet<Place>, bool) {
+        let (mut receipts, mut has_unpaired) = (BTreeSet::new(), false);
+        for (mut effect, _) in self.stores.iter().copied() {
+            while let Some(receipt) = self.conversation.trigger_of(effect) {
+                let message = self.conversation.messages.get(&receipt);
+                has_unpaired |= message.is_none();
+                // A round may have begun before the write.
+                match message.filter(|it| self.ms(it.sent) >= 0.0) {
+                    Some(message) if receipts.insert(receipt) => effect = message.sent,
+                    _ => break,
+                }
+            }
+        }
+        (receipts, has_unpaired)
+    }
+
+    /// Returns the receipts of the messages about `slot`, of the way to the `primary`, and of a forwarded result.
+    fn log_messages(&self, primary: usize, slot: u64) -> Vec<Place> {
+        let all = || self.conversation.messages.values().filter(|it| self.ms(it.sent) >= 0.0);
+        let mut receipts =
+            Vec::from_iter(all().filter(|it| it.slot == Some(slot)).map(|it| it.received));
+        let forwards = || {
+            all().filter(|it| it.kind == Kind::Forward && self.ms(it.sent) <= self.ms(self.reply))
+        };
+        // A member without a vote forwards to a voter, which may forward again.
+        let mut at = self.reply.0;
+        while at != primary
+            && let Some(next) = forwards().filter(|it| it.sent.0 == at).min_by_key(|it| it.sent)
+            && !receipts.contains(&next.received)
+        {
+            receipts.push(next.received);
+            at = next.received.0;
+        }
+        let result = forwards().filter(|it| it.received.0 == self.reply.0).map(|it| it.received);
+        receipts.extend(result.max().filter(|_| primary != self.reply.0));
+        receipts
+    }
+
+    /// Returns a peer's syncs that began after the write had reached it, and ended before it was done with the write. In
+    /// eventual mode only the reply can wait for one.
+    fn awaited_syncs(&self, write: &RecordedWrite, peer: usize) -> Vec<Sync> {
+        let (is_writer, is_strong) = (peer == write.writer, write.primary.is_some());
+        let receipts = write.messages.iter().filter(|it| it.to == peer).map(|it| it.received_ms);
+        let first = receipts.chain(is_writer.then_some(0.0)).fold(f64::MAX, f64::min);
+        let sends = write.messages.iter().filter(|it| it.from == peer).map(|it| it.sent_ms);
+        let effects = sends.chain([write.peers[peer].stored_ms]).filter(|_| is_strong);
+        let last = effects.chain(is_writer.then_some(write.reply_ms)).fold(0.0, f64::max);
+        let syncs = self.conversation.notes_of(peer).filter_map(|(place, note)| {
+            let Note::Synced(took) = note else { return None };
+            let ended_ms = self.ms(place);
+            Some(Sync { peer, began_ms: rounded(ended_ms - milliseconds(*took)), ended_ms })
+        });
+        syncs.filter(|sync| first <= sync.began_ms && sync.ended_ms <= last).collect()
+    }
+}

@@ -1,0 +1,275 @@
+//! Records a replica's timeline, for the dashboard and for the pictures of `compare`. The server and the simulator use
+//! the same `Recording`, and differ only in when they keep one.
+//!
+//! Each entry (a *note*) has the time of the input that caused it. So a note with the time of the last `Received` note
+//! before it is an effect of that message.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Narration, Position, Slot, pairing_id};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Send;
+use crate::protocol::wire::event::Event;
+use crate::protocol::wire::message::Message;
+
+/// How far back the notes reach.
+pub(crate) const HISTORY: Duration = Duration::from_secs(60);
+
+/// How many notes are kept: about 2 MB.
+pub(crate) const NOTES_MAX: usize = 6_000;
+
+/// The most notes recorded per second, so that a viewer cannot slow a busy node.
+const RATE_MAX: u32 = 2_000;
+
+/// The notes after a cursor. From wire level 22.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Timeline {
+    /// The member's monotonic clock, which also times the notes.
+    pub(crate) now: Duration,
+    /// The cursor for the next request.
+    pub(crate) cursor: u64,
+    /// Whether the recorder's rate limit has recently dropped notes.
+    pub(crate) has_gaps: bool,
+    pub(crate) notes: Vec<(Duration, Note)>,
+}
+
+/// One timeline entry. `identity` is a number derived from the message, which pairs a `Sent` note with the `Received`
+/// notes of other members. `narration` is the message in plain words.
+///
+/// The variants from `Request` on need wire level 29, and only `Recording::finish` returns them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Note {
+    Sent {
+        to: Vec<NodeId>,
+        identity: u32,
+        narration: Narration,
+    },
+    Received {
+        from: NodeId,
+        identity: u32,
+    },
+    /// The replica's position (its version vector, or its progress in the log) has changed. Lists the log slots that
+    /// may have changed since the previous position.
+    Reached(Position, Vec<Slot>),
+    /// A client of `compare` has sent a write to this node.
+    Request,
+    /// That client has its acknowledgement. `sent_at` is the time of its `Request` note.
+    Reply {
+        stamp: Stamp,
+        sent_at: Duration,
+    },
+    /// A write has become visible here, at a voter by applying `slot`. Noted only while the shard traces its writes.
+    Stored {
+        stamp: Stamp,
+        slot: Option<u64>,
+    },
+    /// The journal has finished a sync that took this long.
+    Synced(Duration),
+}
+
+/// The latest notes of one replica.
+#[derive(Debug)]
+pub(crate) struct Recording {
+    notes: VecDeque<(Time, Note)>,
+    /// The cursor after the last note. It rises by one with each note.
+    cursor: u64,
+    /// The start of the second that `RATE_MAX` is being counted in.
+    window_start: Time,
+    /// How much of `RATE_MAX` that second has used.
+    notes_in_window: u32,
+    /// When the rate limit last dropped a note.
+    skipped_at: Option<Time>,
+    /// The last position that was recorded.
+    position: Option<Position>,
+}
+
+impl Recording {
+    pub(crate) fn new(now: Time, first_cursor: u64) -> Self {
+        Self {
+            notes: VecDeque::new(),
+            cursor: first_cursor,
+            window_start: now,
+            notes_in_window: 0,
+            skipped_at: None,
+            position: None,
+        }
+    }
+
+    /// Adds a note, unless the rate limit is reached.
+    pub(crate) fn record(&mut self, now: Time, note: impl FnOnce() -> Note) {
+        if self.admits(now) {
+            self.push(now, note());
+        }
+    }
+
+    /// Records a received message. Call it right before the shard handles the message.
+    pub(crate) fn record_received(&mut self, now: Time, from: NodeId, message: &Message) {
+        self.record(now, || Note::Received { from, identity: pairing_id(message) });
+    }
+
+    /// Records the shard's position after an input, the writes that have become visible, and the messages that it sends.
+    pub(crate) fn record_output(
+        &mut self,
+        now: Time,
+        shard: &Shard,
+        events: &[Event],
+        sends: &[Send],
+    ) {
+        if self.admits(now) {
+            self.record_position(now, shard);
+        }
+        for event in events {
+            if let Event::Visible { stamp, .. } = *event {
+                let slot = self.position.as_ref().and_then(|it| it.log).map(|it| it.applied);
+                self.record(now, || Note::Stored { stamp, slot });
+            }
+        }
+        for Send { to, envelope, .. } in sends {
+            self.record(now, || Note::Sent {
+                to: to.to_vec(),
+                identity: pairing_id(&envelope.message),
+                narration: Narration::of(&envelope.message, shard.mode()),
+            });
+        }
+    }
+
+    /// Returns the dashboard's notes among the latest `notes_max` after `cursor`.
+    pub(crate) fn read(
+        &mut self,
+        now: Time,
+        shard: &Shard,
+        cursor: Option<u64>,
+        notes_max: usize,
+    ) -> Timeline {
+        // How many notes the viewer has not read. `None` for a new viewer, or for a cursor that is ahead of this
+        // recording.
+        let unread_count = cursor.and_then(|cursor| self.cursor.checked_sub(cursor));
+        let misses_notes =
+            unread_count.is_none_or(|count| count > self.notes.len().min(notes_max) as u64);
+        let cursor_before = self.cursor;
+        // The rate limit may have dropped the last change of position, so check for one now. A viewer that misses notes
+        // needs the position in full. Forgetting the last one makes `record_position` add it again, with all of the
+        // latest log slots.
+        self.position.take_if(|_| misses_notes);
+        self.record_position(now, shard);
+        let unread_count_now =
+            unread_count.unwrap_or(u64::MAX).saturating_add(self.cursor - cursor_before);
+        let first_index =
+            self.notes.len().saturating_sub(unread_count_now.min(notes_max as u64) as usize);
+        let notes = self.notes.iter().skip(first_index).filter(|(_, note)| {
+            matches!(note, Note::Sent { .. } | Note::Received { .. } | Note::Reached(..))
+        });
+        self.timeline(now, notes.cloned())
+    }
+
+    /// Returns the notes for a picture. It needs no positions and no text, so no key or value is among them.
+    pub(crate) fn finish(mut self, now: Time) -> Timeline {
+        let mut notes = std::mem::take(&mut self.notes);
+        notes.retain_mut(|(_, note)| {
+            if let Note::Sent { narration, .. } = note {
+                (narration.text, narration.commands) = Default::default();
+            }
+            !matches!(note, Note::Reached(..))
+        });
+        self.timeline(now, notes.into_iter())
+    }
+
+    fn timeline(&self, now: Time, notes: impl Iterator<Item = (Time, Note)>) -> Timeline {
+        Timeline {
+            now: now.since(Time::START),
+            cursor: self.cursor,
+            has_gaps: self.skipped_at.is_some_and(|at| now.since(at) < HISTORY),
+            notes: notes.map(|(at, note)| (at.since(Time::START), note)).collect(),
+        }
+    }
+
+    /// Counts one note towards the rate limit, and returns whether it may be recorded.
+    fn admits(&mut self, now: Time) -> bool {
+        if now.since(self.window_start) >= Duration::from_secs(1) {
+            (self.window_start, self.notes_in_window) = (now, 0);
+        }
+        let has_room = self.notes_in_window < RATE_MAX;
+        if has_room {
+            self.notes_in_window += 1;
+        } else {
+            self.skipped_at = Some(now);
+        }
+        has_room
+    }
+
+    /// Adds a note if the replica's position has changed. At a voter, the note also lists the latest log slots, except
+    /// those that were already committed at the previous position.
+    fn record_position(&mut self, now: Time, shard: &Shard) {
+        let position = Position::of(shard);
+        if self.position.as_ref() != Some(&position) {
+            let committed_before =
+                self.position.as_ref().and_then(|it| it.log).map_or(0, |it| it.committed);
+            let slots =
+                position.log.map(|_| Slot::latest(shard, committed_before)).unwrap_or_default();
+            self.position = Some(position.clone());
+            self.push(now, Note::Reached(position, slots));
+        }
+    }
+
+    fn push(&mut self, now: Time, note: Note) {
+        while self.notes.len() >= NOTES_MAX
+            || self.notes.front().is_some_and(|(at, _)| now.since(*at) > HISTORY)
+        {
+            self.notes.pop_front();
+        }
+        self.notes.push_back((now, note));
+        self.cursor += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::model::config::Config;
+    use crate::protocol::model::id::Origin;
+    use crate::protocol::wire::message::RoundId;
+
+    fn at(seconds: u64) -> Time {
+        Time::START + Duration::from_secs(seconds)
+    }
+
+    fn shard() -> Shard {
+        Shard::new(Config::new(NodeId(1), Origin(1), 0))
+    }
+
+    /// Floods the recording with twice `RATE_MAX` messages a second.
+    #[test]
+    fn the_notes_stay_within_the_rate_and_size_limits() {
+        let (mut recording, shard) = (Recording::new(at(0), 7), shard());
+        let flood = |recording: &mut Recording, seconds| {
+            let message = Message::Credit { round: RoundId(1) };
+            (0..2 * RATE_MAX)
+                .for_each(|_| recording.record_received(at(seconds), NodeId(2), &message));
+        };
+        let first = recording.read(at(0), &shard, None, usize::MAX);
+        assert!(matches!(first.notes[..], [(_, Note::Reached(..))]) && !first.has_gaps);
+        flood(&mut recording, 1);
+        let second = recording.read(at(1), &shard, Some(first.cursor), usize::MAX);
+        assert!(second.notes.len() == RATE_MAX as usize && second.has_gaps);
+        (2..10).for_each(|seconds| flood(&mut recording, seconds));
+        assert_eq!(recording.read(at(10), &shard, None, usize::MAX).notes.len(), NOTES_MAX);
+        let few = recording.read(at(10), &shard, Some(second.cursor), 5);
+        assert!(matches!(few.notes[..], [_, _, _, _, (_, Note::Reached(..))]));
+    }
+
+    /// A dashboard of wire level 28 could not decode the other notes.
+    #[test]
+    fn a_viewer_gets_only_messages_and_positions() {
+        let mut recording = Recording::new(at(0), 0);
+        recording.record(at(0), || Note::Synced(Duration::ZERO));
+        let viewed = recording.read(at(0), &shard(), None, usize::MAX);
+        assert!(matches!(viewed.notes[..], [(_, Note::Reached(..))]));
+        assert!(matches!(recording.finish(at(0)).notes[..], [(_, Note::Synced(_))]));
+    }
+}

@@ -1,0 +1,209 @@
+//! The pictures and the reasons of an answer, in simulated and local runs. A test plants a cause, or none, and checks
+//! what the answer blames.
+
+#![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
+
+use serde_json::{Value, json};
+
+use super::file;
+use super::questions::{KINDS, column, compare};
+use crate::common::{quorumor, succeed};
+
+const BOTH_MODES: &str = "--consistency eventual,strong --strategies eager+push-pull";
+
+/// Returns the terminal's text on one line, and the page, that `report` makes of a JSON report.
+fn redrawn(report: &Value) -> (String, String) {
+    let folder = tempfile::tempdir().unwrap();
+    let json = file(&folder, "a.json", &report.to_string(), 0o600);
+    let text = succeed(quorumor().args(["report", &json]));
+    let page = std::fs::read_to_string(folder.path().join("a.html")).unwrap();
+    (Vec::from_iter(text.split_whitespace()).join(" "), page)
+}
+
+/// Simulates five nodes on a LAN, to whose profile `planted` is added.
+fn compare_on(planted: &str, flags: &str) -> Value {
+    let folder = tempfile::tempdir().unwrap();
+    let lan = "description = 'a'\nnodes = 5\ndefault = { latency = '250us', jitter = '50us' }";
+    let profile = file(&folder, "a.toml", &format!("{lan}\n{planted}"), 0o600);
+    compare(&format!("{flags} --simulate --profiles {profile}"))
+}
+
+fn items(list: &Value) -> std::slice::Iter<'_, Value> {
+    list.as_array().unwrap().iter()
+}
+
+fn number(value: &Value) -> f64 {
+    value.as_f64().unwrap()
+}
+
+#[test]
+fn a_strong_write_goes_through_the_primary_and_an_eventual_one_waits_for_no_peer() {
+    for kind in KINDS {
+        let report = compare(&format!("modes {kind} --writes 60 --profiles wan --nodes 3"));
+        let writes = |run: usize| items(&report["runs"][run]["explanation"]["writes"]);
+        let kinds = |write: &Value| {
+            let mut kinds = Vec::new();
+            for arrow in items(&write["messages"]) {
+                // No message is faster than the link.
+                assert!(
+                    number(&arrow["received_ms"]) - number(&arrow["sent_ms"]) > 35.0,
+                    "{write}"
+                );
+                let kind = arrow["kind"].as_str().unwrap().to_owned();
+                kinds.extend((!kinds.contains(&kind)).then_some(kind));
+            }
+            kinds
+        };
+        let pushed = writes(0).next().unwrap();
+        assert_eq!(kinds(pushed), ["push"], "{pushed}");
+        let mut arrivals = items(&pushed["messages"]).map(|it| number(&it["received_ms"]));
+        assert!(arrivals.all(|ms| ms > number(&pushed["reply_ms"])), "{pushed}");
+
+        let ordered = writes(1).find(|it| it["writer"] != it["primary"]).unwrap();
+        assert_eq!(kinds(ordered), ["forward", "proposal", "vote", "decision"], "{ordered}");
+        assert_eq!(ordered["messages"][0]["to"], ordered["primary"]);
+        assert!(number(&ordered["reply_ms"]) > 4.0 * 35.0, "{ordered}");
+        assert!(writes(2).any(|it| kinds(it) == ["digest", "delta"]), "{}", report["runs"][2]);
+
+        let (text, page) = redrawn(&report);
+        assert!(text.contains("through its primary n"), "{text}");
+        let picture = page.split("<figure>").nth(1).unwrap().split("</figure>").next().unwrap();
+        for word in ["Eventual", "Rounds only", "(primary)", "to primary", "votes", "digest"] {
+            assert!(picture.contains(word), "{word}");
+        }
+    }
+}
+
+#[test]
+fn a_planted_cause_is_named_with_its_peer() {
+    let large = "--values 4kb --rate 10";
+    for (planted, flags, words) in [
+        ("link = [{ from = 1, to = 3, latency = '10ms' }]", "", "the link between n2 and n4 takes"),
+        ("link = [{ from = 0, to = '*', latency = '10ms' }]", "", "because the primary n1 is "),
+        ("link = [{ from = '3-4', to = '*', latency = '4ms' }]", "", "because n4 and n5 are "),
+        ("ports.3 = '2 Mbit/s'", large, "because n4 sends slowly"),
+        ("downlinks.2 = '4 Mbit/s'", large, "because n3 receives slowly"),
+        ("link = [{ from = 3, to = '*', loss = '10%' }]", "", "because n4 loses "),
+        ("", "--interval 2s --deadline 1m", "waiting for rounds, which come every 2000 ms"),
+    ] {
+        for seed in 1..=3 {
+            let report = compare_on(planted, &format!("modes --seed {seed} {flags}"));
+            let (text, page) = redrawn(&report);
+            assert!(text.contains(words) && page.contains(words), "seed {seed}, {planted}: {text}");
+        }
+    }
+}
+
+#[test]
+fn equal_links_blame_no_peer() {
+    let sizes = [("lan", 5), ("wifi", 3), ("wan", 7), ("lossy", 5), ("lan", 20)];
+    for (profile, nodes) in sizes {
+        for seed in 1..=20 {
+            let flags = format!("--profiles {profile} --nodes {nodes} --seed {seed} --writes 100");
+            for run in items(&compare(&format!("--simulate {BOTH_MODES} {flags}"))["runs"]) {
+                let (explanation, nobody) = (&run["explanation"], [Value::Null, json!([])]);
+                assert!(items(&explanation["writes"]).len() > 0, "{flags}");
+                let cause = &explanation["cause"];
+                assert!(nobody.contains(&cause["peers"]), "{flags}: {cause}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_report_without_a_recording_or_with_a_damaged_one_opens_without_the_picture() {
+    let report = compare(&format!("--simulate {BOTH_MODES} --writes 50"));
+    assert!(redrawn(&report).1.contains("One write."));
+    let mut without = report.clone();
+    let mut damaged = report;
+    for run in 0..2 {
+        without["runs"][run].as_object_mut().unwrap().remove("explanation").unwrap();
+        for write in 0..2 {
+            damaged["runs"][run]["explanation"]["writes"][write]["messages"][0]["to"] = 99.into();
+        }
+    }
+    for report in [without, damaged] {
+        let (text, page) = redrawn(&report);
+        assert!(text.contains("reached all nodes") && !page.contains("One write."), "{text}");
+    }
+}
+
+#[test]
+fn a_partition_s_timeline_agrees_with_its_profile_and_its_totals() {
+    let report = compare("partition --simulate");
+    for run in items(&report["runs"]) {
+        let (timeline, is_strong) = (&run["fault_timeline"], run["consistency"] == "strong");
+        let count = |fate: &str| timeline["counts"][fate].as_f64().unwrap_or(0.0);
+        assert_eq!(count("refused"), number(&run["writes"]) - number(&run["acked"]));
+        assert_eq!(count("discarded"), number(&run["conflicts"]));
+        assert_eq!(
+            [count("refused"), count("discarded")].map(|it| it > 0.0),
+            [is_strong, !is_strong]
+        );
+        let (cut_off, others) = timeline["machines"].as_array().unwrap().split_at(2);
+        for machine in cut_off {
+            assert_eq!(machine["cut_off"], json!([[1.0, 4.0]]));
+            assert!((4.0..5.0).contains(&number(&machine["caught_up"][0])), "{machine}");
+        }
+        for machine in others {
+            assert!(items(&machine["writes"]).all(|it| it[0] != "refused"), "{machine}");
+            assert_eq!(machine["cut_off"], json!([]));
+        }
+    }
+    let (text, page) = redrawn(&report);
+    assert!(text.contains(" of 500 acknowledged writes"), "{text}");
+    assert!(!text.contains("incomplete") && page.contains("Machines over time."), "{text}");
+}
+
+#[test]
+fn a_failover_s_timeline_shows_the_primary_move_while_writes_wait() {
+    for kind in KINDS {
+        let flags = "--consistency strong --down primary@1s+1s --writes 300 --rate 100";
+        let report = compare(&format!("failover {kind} {flags}"));
+        let machines = &report["runs"][0]["fault_timeline"]["machines"];
+        let (failed, down) = (&machines[0], &machines[0]["down"][0]);
+        assert!(number(&down[0]) >= 1.0 && number(&down[1]) >= 2.0, "{failed}");
+        assert!(number(&failed["caught_up"][0]) >= number(&down[1]), "{failed}");
+        assert!(number(&failed["primary"][0][0]) < number(&down[0]), "{failed}");
+        let mut terms = items(machines).skip(1).flat_map(|it| items(&it["primary"]));
+        assert!(terms.any(|term| number(&term[0]) > 1.0), "{machines}");
+        assert!(number(&report["runs"][0]["fault_timeline"]["counts"]["waited"]) > 0.0);
+    }
+}
+
+#[test]
+fn a_typed_list_of_modes_is_in_the_answer() {
+    for question in ["reads --writes 100", "pictures --nodes 2,3 --values 50kb"] {
+        let report = compare(&format!("{question} --simulate --consistency eventual,strong"));
+        let text = redrawn(&report).0.to_lowercase();
+        let answer = text.split("result:").nth(1).unwrap();
+        assert!(answer.contains("eventual mode") && answer.contains("strong mode"), "{answer}");
+    }
+}
+
+#[test]
+fn a_downlink_limits_a_picture() {
+    let planted = "port = '100 Mbit/s'\ndownlinks.1 = '8 Mbit/s'";
+    let report = compare_on(planted, "pictures --nodes 2,4 --values 200kb");
+    assert_eq!(column(&report, "/downlink_mbit"), [8.0; 2]);
+    let (text, _) = redrawn(&report);
+    assert!(text.contains("200 ms, by calculation"), "{text}");
+}
+
+#[test]
+fn a_medium_that_no_node_uses_is_never_full() {
+    let report = compare("--simulate --profiles office --nodes 3 --values 20kb --writes 400");
+    let (text, _) = redrawn(&report);
+    assert!(!text.contains("medium"), "{text}");
+}
+
+#[test]
+fn a_measured_profile_keeps_its_names_and_gets_no_invented_member() {
+    let planted = "groups = { ada = 0, bob = 1, cyd = 2, lap1 = 3, lap2 = 4, wired = ['0-2', '5-'] }\n\
+        ports.wired = '100 Mbit/s'\nlink = [{ from = ['lap1', 'lap2'], to = '*', latency = '4ms' }]";
+    let (text, _) = redrawn(&compare_on(planted, "modes --writes 100"));
+    assert!(text.contains("because lap1 and lap2 are") && !text.contains("node 5"), "{text}");
+    assert!(text.contains("its primary ada"), "{text}");
+    let sizes = column(&compare_on(planted, "reads --writes 100"), "/nodes");
+    assert!(sizes.iter().all(|nodes| *nodes == 5.0), "{sizes:?}");
+}
