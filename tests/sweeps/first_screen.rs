@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -75,8 +76,24 @@ impl Row {
         ]
     }
 
-    /// A strong row names its voters, and how many of them failed.
-    fn label(&self) -> String {
+    /// The strategy of an eventual row, as its name has it.
+    fn strategy(&self) -> Option<&str> {
+        let word = self.name.split([' ', ',']).nth(1)?;
+        (self.runs[0].0["consistency"] == "eventual").then_some(word)
+    }
+
+    /// A strong row names its voters, and how many of them failed. If `all` rows have at most one strategy with eager
+    /// push and one without, labels leave out the strategy, and the voters unless some failed as the load began.
+    fn label(&self, all: &[Self]) -> String {
+        let strategies = BTreeSet::from_iter(all.iter().filter_map(Self::strategy));
+        let kinds = BTreeSet::from_iter(strategies.iter().map(|it| it.starts_with("eager+")));
+        let is_short =
+            kinds.len() == strategies.len() && strategies.iter().all(|it| !it.contains("classic"));
+        let name = match self.strategy().filter(|_| is_short) {
+            Some(it) if it.starts_with("eager+") => self.name.replacen(&format!(" {it}"), "", 1),
+            Some(it) => self.name.replacen(&format!(" {it}"), ", rounds only", 1),
+            None => self.name.clone(),
+        };
         let down = sorted(self.runs.iter().filter_map(|it| it.0["voters_down"].as_f64()));
         let run = &self.runs[0].0;
         let all = run["voters"]
@@ -84,6 +101,7 @@ impl Row {
             .map(|it| format!("{it} voter{}", if it == 1 { "" } else { "s" }));
         let voters = match (all, down.first().zip(down.last())) {
             (None, _) => String::new(),
+            _ if is_short && run["down"].as_u64() < Some(1) => String::new(),
             (Some(all), _) if run["down"].as_u64() < Some(1) && run["faults"].is_null() => {
                 format!(": {all}")
             }
@@ -92,7 +110,12 @@ impl Row {
             }
             (Some(all), _) => format!(": {} of {all} down", down[0]),
         };
-        self.name.clone() + &voters + if self.is_complete() { "" } else { " (incomplete)" }
+        let outcome = match self.counts() {
+            [0, 0, _] => "",
+            [_, 0, _] => " (with refusals)",
+            _ => " (incomplete)",
+        };
+        name.replace("eventual, rounds only", "rounds only") + &voters + outcome
     }
 
     /// The lowest and the highest value of a run. A single time counts as ±10 %.
@@ -213,7 +236,7 @@ pub(crate) fn between<'a>(text: &'a str, open: &str, close: &str) -> Vec<&'a str
     text.split(open).skip(1).map(|it| it.split(close).next().unwrap()).collect()
 }
 
-/// The first screen of a simulated comparison, and its exported rows.
+/// The unfolded part of a simulated comparison's page with its appendix, and the exported rows.
 pub(crate) fn compare(flags: &str) -> (String, Vec<Row>) {
     let folder = tempfile::tempdir().unwrap();
     let done = Command::new(env!("CARGO_BIN_EXE_quorumor"))
@@ -226,7 +249,8 @@ pub(crate) fn compare(flags: &str) -> (String, Vec<Row>) {
     assert!(matches!(done.status.code(), Some(0 | 5)), "{flags}: {said}");
     let page =
         String::from_utf8(done.stdout).unwrap().replace("&#39;", "'").replace("\u{a0}%", " %");
-    let screen = between(&page, "<body>", "<details")[0].to_owned();
+    let appendix = between(&page, "<details id=\"appendix\">", "</details>")[0];
+    let screen = between(&page, "<body>", "<details><summary>")[0].to_owned() + appendix;
     check_short(&said, &screen, done.status.success());
     (screen, Row::read_all(folder.path()))
 }
@@ -235,8 +259,8 @@ pub(crate) fn compare(flags: &str) -> (String, Vec<Row>) {
 fn check_short(text: &str, screen: &str, is_ok: bool) {
     let (above, below) = text.split_once("\n\nResult: ").expect(text);
     let (below, _) = below
-        .split_once("show more.\n")
-        .filter(|it| !is_ok || it.1.lines().count() <= 1)
+        .split_once("--wide and")
+        .filter(|it| !is_ok || it.1.split_once(".\n").unwrap().1.lines().count() <= 1)
         .expect(text);
     assert!(below.lines().count() < 8, "{text}");
     assert!(above.lines().chain(below.lines()).all(|it| it.chars().count() <= 80), "{text}");
@@ -272,7 +296,7 @@ fn every_number_follows_from_the_writes() {
         let (screen, rows) = compare(&flags);
         check_answer(&screen, &rows, &flags);
         for (html, row) in between(&screen, "<th scope=\"row\">", "</tr>").into_iter().zip(&rows) {
-            assert!(html.contains(&format!("{}</th>", row.label())), "{flags}: {html}");
+            assert!(html.contains(&format!("{}</th>", row.label(&rows))), "{flags}: {html}");
             for (cell, title) in
                 between(html, "<td ", "<").into_iter().zip(between(&screen, "<th>", "<"))
             {

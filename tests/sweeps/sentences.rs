@@ -42,7 +42,6 @@ const FIGURES: [(&str, &str); 7] = [
 
 const TO_ALL: &str = "Time from issue to all";
 const SERVED: &str = "Served in 1 s";
-const MESSAGES: &str = "Messages per write";
 
 /// A row's value in a list, from the JSON of its first run. `None` if it does not depend on the list.
 fn value(list: &str, row: &Row) -> Option<String> {
@@ -95,7 +94,17 @@ fn varying(rows: &[Row]) -> Vec<&'static str> {
 
 /// Checks the figures of every sentence, and that nothing undone goes unsaid.
 pub(crate) fn check_answer(screen: &str, rows: &[Row], flags: &str) {
-    let text = between(screen, "<p class=\"answer\">", "</p>").concat();
+    let mut text = between(screen, "<p class=\"answer\">", "</p>").concat();
+    assert!(text.split(". ").count() <= 3, "{flags}: {text}");
+    // The remarks for which the answer has no room become notes.
+    for note in between(screen, "<p class=\"note small\">", "</p>") {
+        if ["Over all runs", "Conflicts discarded", "At worst"]
+            .iter()
+            .any(|it| note.starts_with(it))
+        {
+            text = format!("{text} {note}");
+        }
+    }
     let context = format!("{flags}: {text}");
     let conflicts = rows.iter().map(|row| row.value("Conflicts")).fold(0.0, f64::max);
     assert_eq!(text.contains("Conflicts discarded"), conflicts > 0.0, "{context}");
@@ -118,16 +127,14 @@ pub(crate) fn check_answer(screen: &str, rows: &[Row], flags: &str) {
     }
     let counts = [0, 1].map(|at| rows.iter().map(|it| it.counts()[at]).sum::<usize>());
     assert_eq!(undone, counts, "{context}");
-    assert!(answer.len() <= 3 && (!answer.is_empty() || counts != [0; 2]), "{context}");
+    assert!(!answer.is_empty() || counts != [0; 2], "{context}");
     for sentence in &answer {
         assert!(is_true(sentence, &answer[0], rows), "{sentence}: {context}");
     }
 }
 
-/// The `first` sentence of an answer names the values that all of them hold.
-fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
-    let after = |words: &str| sentence.split_once(words).map(|it| it.1);
-    // Of each list, the rows that this sentence names, or else the first, or else all.
+/// Of each list, the rows that `sentence` names, or else those that the `first` sentence names, or else all.
+fn named_rows<'a>(sentence: &str, first: &str, rows: &'a [Row]) -> Vec<&'a Row> {
     let mut set = Vec::from_iter(rows);
     for list in varying(rows) {
         let names = |text: &&str| values(list, rows).iter().any(|it| mentions(text, it));
@@ -135,6 +142,13 @@ fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
             set.retain(|row| value(list, row).is_none_or(|it| mentions(text, &it)));
         }
     }
+    set
+}
+
+/// The `first` sentence of an answer names the values that all of them hold.
+fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
+    let after = |words: &str| sentence.split_once(words).map(|it| it.1);
+    let set = named_rows(sentence, first, rows);
     let one = |list, wanted: &str| {
         *set.iter().find(|it| value(list, it).as_deref() == Some(wanted)).unwrap()
     };
@@ -144,19 +158,12 @@ fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
     };
     if let Some((rest, title)) = FIGURES.iter().find_map(|it| Some((after(it.0)?, it.1))) {
         is_sweep(sentence, rest, title, rows)
-    } else if sentence.contains(" than strong (") || sentence.contains(" than eventual (") {
-        let mut pair = ["eventual", "strong"].map(|it| one("mode", it));
-        pair.rotate_left(usize::from(sentence.contains("than eventual")));
-        let is_priced = match after(", but ") {
-            Some(it) if it.starts_with("took") => {
-                is_factor(it, pair[0].value(MESSAGES) / pair[1].value(MESSAGES))
-            }
-            Some(it) => shows(&it.replacen("reads", "100", 1), pair[0].value("Stale reads")),
-            None => true,
-        };
-        is_priced && is_contrast(sentence.split(", but").next().unwrap(), TO_ALL, pair)
+    } else if let Some(rest) = after("strong mode took ") {
+        is_difference(rest, one("mode", "strong"), named_rows(first, first, rows)[0])
     } else if let Some(rest) = after("rounds alone took ") {
-        is_rounds_alone(rest, one("mode", "eventual"), rows)
+        shows(rest, twin(one("mode", "eventual"), "strategy", "push-pull", rows).value(TO_ALL))
+    } else if sentence == "rounds alone did not converge" {
+        !twin(one("mode", "eventual"), "strategy", "push-pull", rows).is_complete()
     } else if let Some(rest) = after("served within 1 s was ") {
         each(rest, SERVED, &set)
     } else if sentence.contains(" mode reached all nodes in ")
@@ -183,6 +190,8 @@ fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
         is_contrast(sentence, "Time to agree", [back, twin(back, "joiner", "new node", rows)])
     } else if sentence.contains("did not finish its work") {
         set.iter().any(|it| !it.is_complete())
+    } else if sentence.contains("refused requests") {
+        set.iter().any(|it| it.counts()[0] > 0) && set.iter().all(|it| it.counts()[1] == 0)
     } else if sentence.contains(", losing ") {
         let mut faulty = set.iter().filter(|it| it.runs[0].0["faults"].is_string());
         match ["up to ", "waiting "].into_iter().find_map(after) {
@@ -316,19 +325,22 @@ fn is_factor(text: &str, factor: f64) -> bool {
         <= 0.5 * 0.1_f64.powi(places as i32) + 0.005 * factor
 }
 
-fn is_rounds_alone(text: &str, eager: &Row, rows: &[Row]) -> bool {
-    let rounds = twin(eager, "strategy", "push-pull", rows);
-    let has_time = shows(text, rounds.value(TO_ALL));
-    let Some((_, price)) = text.split_once(", with ") else { return has_time };
-    let factor = rounds.value(MESSAGES) / eager.value(MESSAGES);
-    let mut fractions =
-        "half third quarter fifth sixth seventh eighth ninth tenth".split(' ').zip(2..);
-    let is_right = match fractions.find(|it| price.contains(it.0)) {
-        Some((_, divisor)) => factor.recip().round() == f64::from(divisor),
-        None if price.contains('%') => shows(price, 100.0 * factor),
-        None => is_factor(price, factor),
+/// Whether `text` has strong mode's time, as a difference exactly if it is clearly longer, and the stale reads.
+fn is_difference(text: &str, strong: &Row, eventual: &Row) -> bool {
+    let [strong_ms, eventual_ms] = [strong, eventual].map(|it| it.value(TO_ALL));
+    let has_time = if let Some(time) = text.strip_prefix("only ") {
+        shows(time, strong_ms) && is_apart(1.0, TO_ALL, [strong, eventual])
+    } else if let Some(time) = text.strip_prefix("about as long, ") {
+        let orders = [[strong, eventual], [eventual, strong]];
+        shows(time, strong_ms) && !orders.into_iter().any(|pair| is_apart(1.01, TO_ALL, pair))
+    } else {
+        shows(text, strong_ms - eventual_ms) && is_apart(1.0, TO_ALL, [eventual, strong])
     };
-    has_time && is_right
+    let stale = text.split_once("had no stale reads (eventual: ").map(|it| it.1);
+    has_time
+        && stale.is_none_or(|share| {
+            strong.value("Stale reads") == 0.0 && shows(share, eventual.value("Stale reads"))
+        })
 }
 
 /// Checks some of the [`LISTS`], alone and with each later one.

@@ -12,6 +12,9 @@ use crate::text::{counted, printable};
 /// More peers are counted instead of named.
 const NAMES_MAX: usize = 3;
 
+/// Disk syncs are named beside the messages if they take at least this share of the time.
+const MINOR_SHARE_MIN: f64 = 0.2;
+
 /// Returns the reason for the time of `row`. If the sentence has given that as an excess over the row `base`, the reason
 /// is for the excess. Returns an empty text if nothing is known.
 pub(super) fn of(row: &Row, base: Option<&Row>) -> String {
@@ -25,10 +28,10 @@ pub(super) fn of(row: &Row, base: Option<&Row>) -> String {
         base_cause.is_none_or(|it| it.peers != cause.peers || cause.kind == CauseKind::Disk)
             || cause.peers.iter().any(|peer| Some(peer.as_str()) == primary)
     });
-    let excess_ms = ms - base.and_then(|base| TIME_TO_ALL.value(base)).unwrap_or(0.0);
+    let base_steps = base.and_then(|base| self::explanation(base)?.steps);
     let reason = match (cause, explanation.steps) {
         (Some(cause), _) => because(cause, row, primary),
-        (None, Some(steps)) => for_steps(steps, row, [ms, excess_ms]),
+        (None, Some(steps)) => for_steps(steps, base_steps, row, ms),
         (None, None) => String::new(),
     };
     let names_primary =
@@ -50,7 +53,7 @@ fn because(cause: &Cause, row: &Row, primary: Option<&str>) -> String {
     };
     let peers = match cause.peers.len() {
         0 => "the links".to_owned(),
-        ..=NAMES_MAX => listed(cause.peers.iter().map(name), "and"),
+        1..=NAMES_MAX => listed(cause.peers.iter().map(name), "and"),
         count => format!("{} and {}", name(&cause.peers[0]), counted(count - 1, "other peer")),
     };
     let verb = |singular, plural| if cause.peers.len() == 1 { singular } else { plural };
@@ -73,28 +76,28 @@ fn because(cause: &Cause, row: &Row, primary: Option<&str>) -> String {
     format!(", because {fact}{}", others.unwrap_or_default())
 }
 
-/// Names the step that took most of `excess_ms`. The row's median write took `ms`.
-fn for_steps(steps: Steps, row: &Row, [ms, excess_ms]: [f64; 2]) -> String {
-    let Steps { total_ms, hops, network_ms, disk_ms } = steps;
-    let is_most_of = |part_ms: f64, whole_ms: f64| part_ms > 0.0 && 2.0 * part_ms >= whole_ms;
-    // The recorded writes met no other write. Under load, a write also waits for the syncs and messages of earlier ones.
-    let queued_ms = ms - total_ms;
+/// Names the steps that took most of the time that a recorded write needed beyond the `base` one. The row's median write
+/// took `ms`.
+fn for_steps(steps: Steps, base: Option<Steps>, row: &Row, ms: f64) -> String {
+    let base = base.filter(|base| base.total_ms < steps.total_ms).unwrap_or_default();
+    let share =
+        |part: fn(&Steps) -> f64| (part(&steps) - part(&base)) / (steps.total_ms - base.total_ms);
+    let (network, disk) = (share(|it| it.network_ms), share(|it| it.disk_ms));
+    let and_syncs = if disk >= MINOR_SHARE_MIN { " and disk syncs" } else { "" };
     if row.runs[0].result.relies_on_rounds() {
         let interval = plain(row.totals.interval_ms);
-        let is_waiting = is_most_of(total_ms - network_ms, total_ms);
         let reason = format!(", mostly waiting for rounds, which come every {interval} ms");
-        if is_waiting { reason } else { String::new() }
-    } else if is_most_of(disk_ms, excess_ms - queued_ms.max(0.0))
-        && is_most_of(2.0 * disk_ms, total_ms)
-    {
+        if network <= 0.5 { reason } else { String::new() }
+    } else if disk >= 0.5 {
         ", mostly for disk syncs".to_owned()
-    } else if is_most_of(queued_ms, ms) {
-        format!(" under load; a write alone took {} ms", short(total_ms))
-    } else if !is_most_of(network_ms, total_ms) {
+    } else if ms >= 2.0 * steps.total_ms {
+        // The recorded writes met no other write. Under load, a write also waits for earlier ones.
+        format!(" under load; a write alone took {} ms", short(steps.total_ms))
+    } else if network + disk < 0.5 {
         String::new()
-    } else if hops == 1 {
-        ", the time of one message".to_owned()
+    } else if steps.hops == 1 {
+        format!(", the time of one message{and_syncs}")
     } else {
-        format!(", for {hops} messages in a row")
+        format!(", for {} messages in a row{and_syncs}", steps.hops)
     }
 }

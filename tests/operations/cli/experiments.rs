@@ -118,7 +118,7 @@ fn a_size_sweep_is_exported_with_its_keys_and_its_command() {
     assert_eq!(column(&report, "/nodes"), [4.0, 4.0, 16.0, 16.0, 300.0, 300.0]);
     let chart =
         fs::read_to_string(folder.path().join("01-time-from-issue-to-all.svg")).expect("a chart");
-    for part in ["Nodes (log scale)", "theory", "eventual push-pull", "--nodes 4,16,300"] {
+    for part in ["Nodes (log scale)", "theory", "rounds only", "--nodes 4,16,300"] {
         assert!(chart.contains(part), "{part}");
     }
     assert!(folder.path().join("03-bytes-per-write.svg").exists());

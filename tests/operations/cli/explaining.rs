@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use super::file;
@@ -63,7 +65,8 @@ fn a_strong_write_goes_through_the_primary_and_an_eventual_one_waits_for_no_peer
         assert_eq!(kinds(ordered), ["forward", "proposal", "vote", "decision"], "{ordered}");
         assert_eq!(ordered["messages"][0]["to"], ordered["primary"]);
         assert!(number(&ordered["reply_ms"]) > 4.0 * 35.0, "{ordered}");
-        assert!(writes(2).any(|it| kinds(it) == ["digest", "delta"]), "{}", report["runs"][2]);
+        let by_rounds = BTreeSet::from_iter(writes(2).flat_map(kinds));
+        assert_eq!(Vec::from_iter(by_rounds), ["delta", "digest"]);
 
         let (text, page) = redrawn(&report);
         assert!(text.contains("through its primary n"), "{text}");
@@ -112,7 +115,7 @@ fn equal_links_blame_no_peer() {
 
 #[test]
 fn a_report_without_a_recording_or_with_a_damaged_one_opens_without_the_picture() {
-    let report = compare(&format!("--simulate {BOTH_MODES} --writes 50"));
+    let report = compare(&format!("--simulate {BOTH_MODES} --writes 50 --profiles lan --nodes 3"));
     assert!(redrawn(&report).1.contains("One write."));
     let mut without = report.clone();
     let mut damaged = report;

@@ -39,11 +39,11 @@ fn a_row_that_missed_the_deadline_is_not_the_best() {
 fn the_answer_names_an_outage_and_no_loser_of_a_tie() {
     assert_says(
         "--runs 1 --writes 40 --down 0,3",
-        "finish its work with 3 down. Over all runs in strong mode, 40 writes got no acknowledgement.",
+        "refused requests with 3 down. Over all runs in strong mode, 40 writes got no acknowledgement.",
     );
     assert_says(
         "--runs 1 --writes 40 --consistency strong --down 3,4",
-        "Result: the cluster did not finish its work with 3 down, nor in 1 other row. Over all runs, 80 writes got no acknowledgement.",
+        "Result: the cluster refused requests with 3 down, and in 1 other row. Over all runs, 80 writes got no acknowledgement.",
     );
 }
 
@@ -167,9 +167,10 @@ fn ratios_come_first_and_include_catching_up() {
     assert_says(&format!("{flags} --baseline {json}"), "catch-up time");
     let page = run(&["report", &json, &json, "--html=-"]).stdout;
     let first = page.split("<details").next().expect("a first screen");
-    for part in ["<h1>How does B differ", "Time to agree", ">1.00</td>", "--missed"] {
+    for part in ["<h1>How does B differ", "Time to agree", ">1.00</td>"] {
         assert!(first.contains(part), "{part}: {first}");
     }
+    assert!(page.split("Appendix").nth(1).is_some_and(|it| it.contains("--missed")), "{page}");
 }
 
 #[test]

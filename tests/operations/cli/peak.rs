@@ -45,14 +45,23 @@ fn a_saved_report_gives_the_same_page_and_table() {
     let table = run(&format!(
         "compare {SMALL} --threads 1,2 --workload ycsb-c --json a.json --csv a.csv --html b.html"
     ));
-    assert!(table.contains("Result: 2 threads in place of 1 were"), "{table}");
-    let line = table.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(line.contains("With a core each, they are projected to be "), "{table}");
     assert_eq!((run("report a.json"), read("a.html")), (table, read("b.html")));
 
     let mut report: Value = serde_json::from_str(&read("a.json")).unwrap();
     let line = format!("\neventual,ycsb-c,replicated,1,1,1,2,{},0,", report["runs"][1]["reads"]);
     assert!(read("a.csv").contains(&line), "{}", read("a.csv"));
+
+    // Other tests may have saturated the machine.
+    for (others_percent, words) in [
+        (90, "Result: none, because other processes"),
+        (0, "Result: 2 threads in place of 1 were"),
+        (0, "With a core each, they are projected to be "),
+    ] {
+        (0..2).for_each(|run| report["runs"][run]["others_percent"] = others_percent.into());
+        fs::write(folder.path().join("a.json"), report.to_string()).unwrap();
+        let text = Vec::from_iter(run("report a.json").split_whitespace()).join(" ");
+        assert!(text.contains(words), "{text}");
+    }
 
     for field in ["command", "version", "error"] {
         report[field] = "<script>\x1b".into();

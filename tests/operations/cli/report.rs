@@ -97,7 +97,7 @@ fn the_share_of_conflicts_is_shown_where_writes_lost() {
     assert!(text.contains("in 1s conflicts") && text.contains(&format!(" {share}% ")), "{text}");
     assert!(text.replace('\n', " ").contains(&sentence), "{text}");
     let page = output(&words, &["--html=-"]).replace('\u{a0}', " ");
-    let screen = page.split("<details").next().expect("a first screen");
+    let screen = page.split("<details><summary>").next().expect("the unfolded part");
     assert!(screen.contains("<th>Conflicts") && screen.contains(&sentence), "{screen}");
     let clocks = output(&words, &["--short", "--clock=lamport,hybrid"]);
     assert!(clocks.contains("Conflicts\n") && clocks.lines().all(|it| it.len() <= 80), "{clocks}");
@@ -180,8 +180,8 @@ fn a_saved_comparison_gives_the_same_page_and_names_stay_text() {
     let flags =
         "compare --simulate --profiles lan --nodes 1,3 --runs 2 --writes 50 --html - --json";
     let page = output(flags, &[&json]);
-    // Folded: six comparisons, and three diagrams for each of three configurations.
-    assert_eq!(page.matches("<figure>").count(), 15);
+    // One write, and folded: six comparisons, and three diagrams for each of three configurations.
+    assert_eq!(page.matches("<figure>").count(), 16);
     output("report", &[&json]);
     assert!(fs::read_to_string(folder.path().join("a.html")).expect("the page") == page);
 

@@ -42,7 +42,11 @@ fn a_read_costs_the_round_trips_and_messages_of_its_place() {
 
 #[test]
 fn only_local_reads_are_stale_in_every_layout_and_with_a_voter_down() {
-    for flags in ["primary,backup,non-voter --down 1", "backup --shards 2"] {
+    // With three layouts, the answer has room only for the waits.
+    for (flags, words) in [
+        ("primary,backup,non-voter --down 1", "Reads were stale only locally"),
+        ("backup --shards 2", "Stale reads"),
+    ] {
         let report = on_even_links(&format!("reads --writes 12 --read-at local,{flags}"));
         let mut stale = 0;
         for run in report["runs"].as_array().expect("runs") {
@@ -51,7 +55,7 @@ fn only_local_reads_are_stale_in_every_layout_and_with_a_voter_down() {
             stale += run["stale_reads"]["stale"].as_u64().expect("a count");
         }
         assert!(stale > 0, "{flags}");
-        assert_page_has(&report, &["Reads were stale only locally"]);
+        assert_page_has(&report, &[words]);
     }
 }
 
@@ -67,7 +71,7 @@ fn without_a_majority_only_local_reads_are_answered() {
     let report = on_even_links(&format!("{PLACES} --workload ycsb-c --writes 10 --down 2"));
     assert_eq!(column(&report, "/reads_unanswered"), [10.0, 10.0, 10.0, 0.0]);
     assert_eq!(column(&report, "/pairs_available_percent"), [0.0, 0.0, 0.0, 100.0]);
-    assert_page_has(&report, &["without an answer at the primary", "(incomplete)"]);
+    assert_page_has(&report, &["without an answer at the primary", "(with refusals)"]);
 }
 
 #[test]

@@ -21,13 +21,13 @@ fn primary(world: &World) -> Option<&'static str> {
 }
 
 #[test]
-fn a_slow_disk_is_named_and_its_syncs_are_drawn() {
+fn a_slow_disk_at_the_primary_is_named_and_syncs_are_drawn() {
     let world = cluster(3, plain);
     succeed(world.quorumor("ada").args(["mode", "strong"]));
     let slow = eventually("a primary", || primary(&world));
     let (_, process) = world.nodes.iter().find(|(name, _)| name == slow).unwrap();
     let _disk = HungDisk::delaying(process.id(), Duration::from_millis(40));
-    let report = report(&mut compare(&world, "ada", &format!("{SHORT} --html ours.html")));
+    let report = report(&mut compare(&world, "ada", "7402 modes --runs 1 --html ours.html"));
     let cause = &report["runs"][0]["explanation"]["cause"];
     assert!(cause["kind"] == "disk" && cause["peers"] == json!([slow]), "{}", report["runs"][0]);
     assert!(number(&cause["value"]) >= 40.0, "{cause}");

@@ -273,7 +273,10 @@ fn sweep_figures(parameter: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> 
         let caption_parts = [
             (has_theory, " Dashed: theory."),
             (shows_p99, " Dashed: p99."),
-            (rows().any(|row| !row.totals.complete), " × or no point: incomplete."),
+            (
+                rows().any(|row| !row.totals.complete),
+                " × or no point: requests were refused or unfinished.",
+            ),
         ];
         caption.extend(caption_parts.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text));
         let (_, y_values) = chart.values();

@@ -13,6 +13,7 @@ use super::write::{RecordedWrite, Step};
 use crate::lab::results::network::{Path, median};
 use crate::lab::results::result::rounded;
 use crate::lab::results::statistics::milliseconds;
+use crate::protocol::shard::narration::recording::Note;
 
 /// The share of the time that a cause must explain.
 const SHARE_MIN: f64 = 1.0 / 3.0;
@@ -28,6 +29,9 @@ const LOSS_PERCENT_MIN: f64 = 1.5;
 /// A peer with more than this fraction of the highest loss counts as lossy too. Each peer shares a link with the lossy
 /// one, and so has up to half of its loss.
 const LOSSY_FRACTION_MIN: f64 = 0.6;
+
+/// The fewest syncs by which a disk is judged.
+const SYNCS_MIN: usize = 3;
 
 /// The most timed writes that are examined.
 const WRITES_MAX: usize = 2_000;
@@ -109,11 +113,11 @@ impl Cause {
 }
 
 impl Suspect {
-    /// Whether the suspect concerns a message between two peers.
+    /// Whether the suspect concerns the way of a write from `one` peer to an `other`.
     fn covers(&self, one: usize, other: usize) -> bool {
         let ends = [one, other].map(|peer| self.peers.contains(&peer));
         match self.kind {
-            CauseKind::Disk => false,
+            CauseKind::Disk => ends[0],
             CauseKind::Link => ends == [true; 2],
             _ => ends.contains(&true) || self.peers.is_empty(),
         }
@@ -121,13 +125,17 @@ impl Suspect {
 }
 
 impl Inquiry<'_> {
+    /// Judges each disk by all of its recorded syncs. A lone write need not wait for a slow disk that busy ones queue at.
     fn slow_disks(&self) -> Option<Suspect> {
-        let mut times = BTreeMap::<_, Vec<_>>::new();
-        for sync in self.recorded.iter().flat_map(|write| &write.syncs) {
-            times.entry(self.number(sync.peer)).or_default().push(sync.ended_ms - sync.began_ms);
-        }
-        let medians = times.into_iter().filter_map(|(peer, times)| Some((peer, median(times)?)));
-        let (peers, value) = standing_out(medians, |_| STANDS_OUT_MS)?;
+        let syncs = Vec::from_iter(self.evidence.notes.iter().filter_map(|peer| {
+            let times = Vec::from_iter(peer.timeline.notes.iter().filter_map(|(_, note)| {
+                if let Note::Synced(took) = note { Some(milliseconds(*took)) } else { None }
+            }));
+            (times.len() >= SYNCS_MIN).then_some((peer.number, times))
+        }));
+        let shortest = syncs.iter().flat_map(|(peer, times)| times.iter().map(|ms| (*peer, *ms)));
+        let medians = syncs.iter().filter_map(|(peer, it)| Some((*peer, median(it.clone())?)));
+        let (peers, value) = always_standing_out(lowest_per_peer(shortest), medians)?;
         Some(Suspect { kind: CauseKind::Disk, peers, value })
     }
 
@@ -146,18 +154,21 @@ impl Inquiry<'_> {
     }
 
     fn far_peers(&self) -> Option<Suspect> {
-        let (peers, _) = standing_out(self.nearest(|path| path.shortest_ms), |_| STANDS_OUT_MS)?;
-        let round_trips = self.nearest(|path| path.round_trip_ms);
-        let value = median(peers.iter().map(|peer| round_trips[peer] / 2.0))?;
-        Some(Suspect { kind: CauseKind::Distance, peers, value })
+        let (peers, round_trip) = always_standing_out(
+            self.nearest(|path| path.shortest_ms),
+            self.nearest(|path| path.round_trip_ms),
+        )?;
+        Some(Suspect { kind: CauseKind::Distance, peers, value: round_trip / 2.0 })
     }
 
     fn slow_link(&self) -> Option<Suspect> {
         let paths = &self.evidence.paths;
-        let round_trips = paths.iter().map(|(_, path)| path.shortest_ms).enumerate();
-        let (indexes, _) = standing_out(round_trips, |_| STANDS_OUT_MS)?;
-        let (ends, path) = paths[*indexes.first().filter(|_| indexes.len() == 1)?];
-        Some(Suspect { kind: CauseKind::Link, peers: ends.into(), value: path.round_trip_ms / 2.0 })
+        let (indexes, round_trip) = always_standing_out(
+            paths.iter().map(|(_, path)| path.shortest_ms).enumerate(),
+            paths.iter().map(|(_, path)| path.round_trip_ms).enumerate(),
+        )?;
+        let (ends, _) = paths[*indexes.first().filter(|_| indexes.len() == 1)?];
+        Some(Suspect { kind: CauseKind::Link, peers: ends.into(), value: round_trip / 2.0 })
     }
 
     fn lossy_peers(&self) -> Option<Suspect> {
@@ -180,9 +191,14 @@ impl Inquiry<'_> {
         let all = self.times_to_all(|_, _| true);
         let mut others = self.times_to_all(|writer, peer| !suspect.covers(writer, peer));
         let others_ms = median(others.iter().copied()).map(rounded);
+        // If every write can meet the suspect, compare with those that were spared.
+        let spared_ms = *all.get(all.len() / 10)?;
         if others.is_empty() {
-            // All links are suspect, so compare with the writes that were spared.
-            others.extend(all.get(all.len() / 10));
+            others.push(spared_ms);
+        } else if suspect.kind == CauseKind::Disk && self.includes_primary(suspect) {
+            others = Vec::from_iter(
+                all.iter().copied().filter(|ms| *ms < spared_ms + suspect.value / 2.0),
+            );
         }
         let explains = |all_ms: f64, others_ms: f64| {
             let is_by_delay = matches!(suspect.kind, CauseKind::Distance | CauseKind::Link);
@@ -202,7 +218,7 @@ impl Inquiry<'_> {
                 peers,
                 value: rounded(suspect.value),
                 slows_median: is_in_median || is_on_path,
-                others_ms: others_ms.filter(|_| is_in_median),
+                others_ms: others_ms.filter(|_| is_in_median && suspect.kind != CauseKind::Disk),
             }
         })
     }
@@ -275,6 +291,16 @@ fn standing_out(
     })?;
     let (items, times): (_, Vec<_>) = times[first_slow..].iter().copied().unzip();
     Some((items, median(times)?))
+}
+
+/// Like `standing_out` for the `medians`, if the same items stand out by their `shortest` times. A busy machine can raise
+/// a median, and jitter can lower a shortest time.
+fn always_standing_out(
+    shortest: impl IntoIterator<Item = (usize, f64)>,
+    medians: impl IntoIterator<Item = (usize, f64)>,
+) -> Option<(BTreeSet<usize>, f64)> {
+    let (items, _) = standing_out(shortest, |_| STANDS_OUT_MS)?;
+    standing_out(medians, |_| STANDS_OUT_MS).filter(|(by_median, _)| *by_median == items)
 }
 
 fn lowest_per_peer(figures: impl Iterator<Item = (usize, f64)>) -> BTreeMap<usize, f64> {

@@ -19,7 +19,7 @@ use crate::protocol::stamp::Stamp;
 pub(in crate::lab) struct RecordedWrite {
     pub(in crate::lab) peers: Vec<Peer>,
     pub(in crate::lab) writer: usize,
-    /// The peer that ordered the write, in strong mode.
+    /// The primary, in strong mode. If it was slow, another voter may have proposed the write in its place.
     pub(in crate::lab) primary: Option<usize>,
     pub(in crate::lab) reply_ms: f64,
     /// In the order in which they were sent.
@@ -55,7 +55,7 @@ pub(in crate::lab) struct Sync {
 }
 
 /// How a write's time to all peers divides. What is left of `total_ms` was spent in the nodes, mostly on waits.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::lab) struct Steps {
     pub(in crate::lab) total_ms: f64,
     /// How many messages followed each other.
@@ -178,12 +178,15 @@ struct Selection<'a> {
 impl Selection<'_> {
     fn to_write(&self, names: &[String]) -> RecordedWrite {
         let peers = self.conversation.peers;
-        // The primary is the first voter to apply a slot. Those that apply it later may apply more slots with it.
+        // The first voter to apply the write knows its slot. Those that apply it later may apply more slots with it.
         let first_voter = self.stores.iter().filter_map(|(place, slot)| Some((*place, (*slot)?)));
         let first_voter = first_voter.min_by(|a, b| self.ms(a.0).total_cmp(&self.ms(b.0)));
         let (mut receipts, has_unpaired) = self.carriers();
+        let mut primary = None;
         if let Some((stored, slot)) = first_voter {
-            receipts.extend(self.log_messages(stored.0, slot));
+            let (of_log, orderer) = self.log_messages(stored, slot);
+            receipts.extend(of_log);
+            primary = Some(orderer);
         }
         let mut messages = Vec::from_iter(receipts.iter().map(|receipt| {
             let Message { sent, received, kind, .. } = self.conversation.messages[receipt];
@@ -191,7 +194,6 @@ impl Selection<'_> {
             Arrow { kind, from: sent.0, to: received.0, sent_ms, received_ms }
         }));
         messages.sort_by(|one, other| one.sent_ms.total_cmp(&other.sent_ms));
-        let proposer = messages.iter().find(|it| it.kind == Kind::Proposal).map(|it| it.from);
         let peer = |(place, _): &(Place, _)| Peer {
             name: names[peers[place.0].number].clone(),
             stored_ms: self.ms(*place),
@@ -199,7 +201,7 @@ impl Selection<'_> {
         let mut write = RecordedWrite {
             peers: self.stores.iter().map(peer).collect(),
             writer: self.reply.0,
-            primary: proposer.or(first_voter.map(|(stored, _)| stored.0)),
+            primary,
             reply_ms: self.ms(self.reply),
             messages,
             syncs: Vec::new(),
@@ -232,30 +234,34 @@ impl Selection<'_> {
         (receipts, has_unpaired)
     }
 
-    /// Returns the receipts of the messages about `slot`, of the way to the `primary`, and of a forwarded result.
-    fn log_messages(&self, primary: usize, slot: u64) -> Vec<Place> {
+    /// Returns the receipts of the messages about `slot`, of the way to the primary, and of a forwarded result. Also returns
+    /// the primary, which is where that way ends. `first_store` is the write's first `Stored` note.
+    fn log_messages(&self, first_store: Place, slot: u64) -> (Vec<Place>, usize) {
         let all = || self.conversation.messages.values().filter(|it| self.ms(it.sent) >= 0.0);
-        let mut receipts =
-            Vec::from_iter(all().filter(|it| it.slot == Some(slot)).map(|it| it.received));
-        let forwards = || {
-            all().filter(|it| it.kind == Kind::Forward && self.ms(it.sent) <= self.ms(self.reply))
-        };
+        let about_slot = || all().filter(|it| it.slot == Some(slot));
+        let mut receipts = Vec::from_iter(about_slot().map(|it| it.received));
+        let proposed_ms =
+            about_slot().map(|it| self.ms(it.sent)).fold(self.ms(first_store), f64::min);
+        let forwards = || all().filter(|it| it.kind == Kind::Forward);
         // A member without a vote forwards to a voter, which may forward again.
-        let mut at = self.reply.0;
-        while at != primary
-            && let Some(next) = forwards().filter(|it| it.sent.0 == at).min_by_key(|it| it.sent)
-            && !receipts.contains(&next.received)
+        let mut way = vec![self.reply.0];
+        while let Some(next) = forwards()
+            .filter(|it| way.last() == Some(&it.sent.0) && !way.contains(&it.received.0))
+            .filter(|it| self.ms(it.sent) <= proposed_ms)
+            .min_by_key(|it| it.sent)
         {
             receipts.push(next.received);
-            at = next.received.0;
+            way.push(next.received.0);
         }
-        let result = forwards().filter(|it| it.received.0 == self.reply.0).map(|it| it.received);
-        receipts.extend(result.max().filter(|_| primary != self.reply.0));
-        receipts
+        let results = forwards().filter(|it| {
+            it.received.0 == self.reply.0 && self.ms(it.received) <= self.ms(self.reply)
+        });
+        receipts.extend(results.map(|it| it.received).max().filter(|_| way.len() > 1));
+        (receipts, way[way.len() - 1])
     }
 
-    /// Returns a peer's syncs that began after the write had reached it, and ended before it was done with the write. In
-    /// eventual mode only the reply can wait for one.
+    /// Returns a peer's syncs that ended after the write had reached it, and before it was done with the write, without
+    /// their part before the write. In eventual mode only the reply can wait for one.
     fn awaited_syncs(&self, write: &RecordedWrite, peer: usize) -> Vec<Sync> {
         let (is_writer, is_strong) = (peer == write.writer, write.primary.is_some());
         let receipts = write.messages.iter().filter(|it| it.to == peer).map(|it| it.received_ms);
@@ -263,11 +269,16 @@ impl Selection<'_> {
         let sends = write.messages.iter().filter(|it| it.from == peer).map(|it| it.sent_ms);
         let effects = sends.chain([write.peers[peer].stored_ms]).filter(|_| is_strong);
         let last = effects.chain(is_writer.then_some(write.reply_ms)).fold(0.0, f64::max);
+        let last = last.min(write.to_all_ms().max(write.reply_ms));
         let syncs = self.conversation.notes_of(peer).filter_map(|(place, note)| {
             let Note::Synced(took) = note else { return None };
             let ended_ms = self.ms(place);
-            Some(Sync { peer, began_ms: rounded(ended_ms - milliseconds(*took)), ended_ms })
+            Some(Sync {
+                peer,
+                began_ms: rounded(ended_ms - milliseconds(*took)).max(first),
+                ended_ms,
+            })
         });
-        syncs.filter(|sync| first <= sync.began_ms && sync.ended_ms <= last).collect()
+        syncs.filter(|sync| first < sync.ended_ms && sync.ended_ms <= last).collect()
     }
 }
