@@ -110,9 +110,12 @@ impl Row {
             }
             (Some(all), _) => format!(": {} of {all} down", down[0]),
         };
+        let has_fault = run["down"].as_u64() > Some(0)
+            || run["faults"].is_string()
+            || run["profile"] == "split";
         let outcome = match self.counts() {
             [0, 0, _] => "",
-            [_, 0, _] => " (with refusals)",
+            [_, 0, _] if has_fault => " (with refusals)",
             _ => " (incomplete)",
         };
         name.replace("eventual, rounds only", "rounds only") + &voters + outcome
@@ -223,7 +226,7 @@ pub(crate) fn shows(text: &str, value: f64) -> bool {
     };
     match words[0] {
         "-" => value.is_nan(),
-        "not" => value == NEVER,
+        "not" | "refused" => value == NEVER,
         number => {
             let shown = scale * number.parse::<f64>().unwrap();
             (shown - value).abs() <= slack + 0.005 * shown

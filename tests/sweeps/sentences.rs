@@ -148,7 +148,7 @@ fn named_rows<'a>(sentence: &str, first: &str, rows: &'a [Row]) -> Vec<&'a Row> 
 /// The `first` sentence of an answer names the values that all of them hold.
 fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
     let after = |words: &str| sentence.split_once(words).map(|it| it.1);
-    let set = named_rows(sentence, first, rows);
+    let mut set = named_rows(sentence, first, rows);
     let one = |list, wanted: &str| {
         *set.iter().find(|it| value(list, it).as_deref() == Some(wanted)).unwrap()
     };

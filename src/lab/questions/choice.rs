@@ -47,12 +47,22 @@ const RATIO_SENTENCE_WORDS_MAX: usize = 30;
 pub(in crate::lab) struct Findings<'a> {
     /// The answer. As far as there is room, it ends with remarks, such as on refused or discarded writes.
     pub(in crate::lab) text: String,
-    /// The remarks that had no room.
+    /// The sentences and remarks that had no room.
     pub(in crate::lab) remarks: Vec<String>,
     /// The rows that the answer compares.
     pub(in crate::lab) subject: Vec<&'a Row>,
     /// The tables and charts. The first illustrates the answer.
     pub(in crate::lab) views: Vec<View<'a>>,
+}
+
+/// What a study says about the rows.
+#[derive(Default)]
+struct Answer<'a> {
+    /// The sentences on the rows of `subject`.
+    main: Vec<String>,
+    /// A sentence on each other value of the fixed parameters.
+    further: Vec<String>,
+    subject: Vec<&'a Row>,
 }
 
 impl<'a> Findings<'a> {
@@ -89,19 +99,22 @@ impl<'a> Findings<'a> {
         );
         let topic_and_answer = named_answer.or_else(|| fitting_studies.find_map(try_answer));
         let views = collect_views(topic_and_answer.as_ref().map(|(topic, _)| *topic), &all_rows);
-        let (answer, subject) = match topic_and_answer {
+        let Answer { main, further, subject } = match topic_and_answer {
             Some((_, answer)) => answer,
-            None => (ratio_sentences(&user_varied, &all_rows), Vec::new()),
+            None => Answer { main: ratio_sentences(&user_varied, &all_rows), ..Answer::default() },
         };
-        sentences.extend(answer);
+        sentences.extend(main);
         // A failure of the cluster is never left to a note.
-        let failure = losses::failure(&all_rows);
-        sentences.truncate(SENTENCES_MAX - failure.iter().len());
-        sentences.extend(failure);
+        if let Some(failure) = losses::failure(&all_rows) {
+            sentences.insert(sentences.len().min(SENTENCES_MAX - 1), failure);
+        }
+        let mut further = further.into_iter();
+        sentences.extend(further.by_ref().take(SENTENCES_MAX.saturating_sub(sentences.len())));
         sentences.extend(attached::remarks(&all_rows, name).filter(|_| is_attached));
         // The answer to `partition` has those remarks' figures.
         let is_about_losses = name == Some("partition") && unanswered_question.is_none();
         sentences.extend(losses::remarks(&all_rows).filter(|_| !is_about_losses));
+        sentences.extend(further);
         let mut sentences = with_fixed_phrase("", sentences);
         let remarks = sentences.split_off(sentences.len().min(SENTENCES_MAX));
         Self { text: sentences.join(" "), remarks, subject, views }
@@ -117,9 +130,9 @@ impl Study {
             && (!needs_default_pair || parameter.headline_value(rows).is_some())
     }
 
-    /// Returns the study's answer, prefixed by the values of the fixed parameters, and the rows that it compares. Returns
-    /// `None` if the rows cannot answer it.
-    fn answer_about<'a>(&self, all_rows: &[&'a Row]) -> Option<(Vec<String>, Vec<&'a Row>)> {
+    /// Returns the study's answer, prefixed by the values of the fixed parameters. Returns `None` if
+    /// the rows cannot answer it.
+    fn answer_about<'a>(&self, all_rows: &[&'a Row]) -> Option<Answer<'a>> {
         let mut topic_rows = all_rows.to_vec();
         topic_rows.retain(|row| {
             row.totals.conditions.external_system().is_none()
@@ -130,7 +143,7 @@ impl Study {
         if subject.is_empty() {
             return None;
         }
-        let mut sentences = with_fixed_phrase(&fixed_phrase, (self.answer)(&subject)?);
+        let mut main = with_fixed_phrase(&fixed_phrase, (self.answer)(&subject)?);
         // The main answer has fixed the parameters that it does not compare. Add a sentence for each other value that
         // the user may have typed: with `--nodes 4,8`, a sentence that begins "with 4 nodes". Of the default pairs, only
         // the modes get one.
@@ -147,14 +160,18 @@ impl Study {
                 let mut rows = rows.clone();
                 rows.retain(|row| parameter.value(row).is_none_or(|it| it == *value));
                 let answer = (self.answer)(&rows).unwrap_or_default();
-                further.extend(
-                    with_fixed_phrase(&parameter.phrase(value), answer).into_iter().take(1),
-                );
+                let sentence =
+                    with_fixed_phrase(&parameter.phrase(value), answer).into_iter().next();
+                match sentence.filter(|it| !main.contains(it)) {
+                    // The modes are what users compare, so they go before the rest of the main answer.
+                    Some(it) if parameter == Parameter::Mode => {
+                        main.insert(main.len().min(SENTENCES_MAX - 1), it);
+                    }
+                    other => further.extend(other),
+                }
             }
         }
-        sentences.truncate(SENTENCES_MAX.saturating_sub(further.len()).max(1));
-        sentences.append(&mut further);
-        Some((sentences, subject))
+        Some(Answer { main, further, subject })
     }
 }
 

@@ -165,7 +165,9 @@ impl Question {
 /// Capitalizes sentences, after prefixing the first with `fixed_phrase`. That phrase names the fixed parameter values,
 /// as in "with 8 nodes", or is empty. A sentence that has the phrase already does not get it again.
 fn with_fixed_phrase(fixed_phrase: &str, mut sentences: Vec<String>) -> Vec<String> {
-    if let Some(first) = sentences.first_mut().filter(|first| !first.contains(fixed_phrase)) {
+    let words = fixed_phrase.trim_start_matches("in ");
+    let has_phrase = |first: &str| first.contains(fixed_phrase) || first.starts_with(words);
+    if let Some(first) = sentences.first_mut().filter(|first| !has_phrase(first)) {
         *first = format!("{fixed_phrase}, {first}");
     }
     sentences.iter_mut().filter_map(|it| it.get_mut(..1)).for_each(str::make_ascii_uppercase);

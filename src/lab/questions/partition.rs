@@ -4,6 +4,7 @@
 use super::view::{Plot, Topic};
 use super::{Attach, Experiment, Question, Study, first_row_per_mode};
 use crate::lab::format::{listed, short};
+use crate::lab::results::faults::Fate;
 use crate::lab::results::statistics::Spread;
 use crate::lab::summary::criteria::{AVAILABILITY, LONGEST_WAIT, Metric, metric};
 use crate::lab::summary::lists::Parameter;
@@ -63,12 +64,14 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
             .map(|row| {
                 let (refused, all) =
                     (row.unacknowledged_writes(), row.sum_over_runs(|it| it.writes));
-                let waits = row
-                    .runs
-                    .iter()
-                    .filter_map(|run| Some(run.detail.fault_timeline.as_ref()?.longest_wait_ms));
-                let longest = (LONGEST_WAIT.spread_of)(row).median.or(waits.reduce(f64::max));
-                let waited = longest.map(|ms| format!("waited up to {} ms", short(ms)));
+                let timeline = row.runs[0].detail.fault_timeline.as_ref();
+                // With refusals there is no longest wait, and only the timeline tells whether any write waited.
+                let waited = match (LONGEST_WAIT.spread_of)(row).median {
+                    Some(ms) => Some(format!("waited up to {} ms", short(ms))),
+                    None => timeline
+                        .filter(|it| it.counts.contains_key(&Fate::Waited))
+                        .map(|_| "waited".to_owned()),
+                };
                 let refused = (refused > 0).then(|| format!("were refused ({refused} of {all})"));
                 format!(
                     "in {} mode, the others' writes {}.",

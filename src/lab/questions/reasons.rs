@@ -21,34 +21,43 @@ pub(super) fn of(row: &Row, base: Option<&Row>) -> String {
     let Some((explanation, ms)) = explanation(row).zip(TIME_TO_ALL.value(row)) else {
         return String::new();
     };
-    let primary = explanation.primary();
-    let base_cause = base.and_then(|base| self::explanation(base)?.cause.as_ref());
-    // A cause that slows both rows alike does not explain their difference.
+    let primaries = Vec::from_iter(
+        explanation.former_primary.as_deref().into_iter().chain(explanation.primary()),
+    );
+    let is_at_primary =
+        |cause: &Cause| cause.peers.iter().any(|it| primaries.contains(&it.as_str()));
+    let base = base.and_then(self::explanation);
+    // A delay that both rows have does not explain their difference. But loss and disks cost more with each step, and
+    // the primary takes part in all steps.
     let cause = explanation.cause.as_ref().filter(|cause| {
-        base_cause.is_none_or(|it| it.peers != cause.peers || cause.kind == CauseKind::Disk)
-            || cause.peers.iter().any(|peer| Some(peer.as_str()) == primary)
+        base.and_then(|it| it.cause.as_ref()).is_none_or(|it| it.peers != cause.peers)
+            || matches!(cause.kind, CauseKind::Disk | CauseKind::Loss)
+            || is_at_primary(cause)
     });
-    let base_steps = base.and_then(|base| self::explanation(base)?.steps);
     let reason = match (cause, explanation.steps) {
-        (Some(cause), _) => because(cause, row, primary),
-        (None, Some(steps)) => for_steps(steps, base_steps, row, ms),
+        (Some(cause), _) => because(cause, row, &primaries),
+        (None, Some(steps)) => for_steps(steps, base.and_then(|it| it.steps), row, ms),
         (None, None) => String::new(),
     };
-    let names_primary =
-        |primary: &&str| cause.is_some_and(|cause| cause.peers.iter().any(|it| it == primary));
-    match primary.filter(|primary| !names_primary(primary)) {
-        Some(primary) => format!(" through its primary {}{reason}", printable(primary)),
-        None => reason,
+    if primaries.is_empty() || cause.is_some_and(is_at_primary) {
+        return reason;
     }
+    let names = primaries.iter().map(|name| printable(name));
+    format!(" through its primary {}{reason}", listed(names, "and later"))
 }
 
 fn explanation(row: &Row) -> Option<&Explanation> {
     row.runs[0].detail.explanation.as_ref()
 }
 
-fn because(cause: &Cause, row: &Row, primary: Option<&str>) -> String {
+/// `primaries` has the primary of the run, or its first and its last.
+fn because(cause: &Cause, row: &Row, primaries: &[&str]) -> String {
     let name = |peer: &String| {
-        let role = if Some(peer.as_str()) == primary { "the primary " } else { "" };
+        let role = match primaries {
+            [first, _] if first == peer => "the first primary ",
+            [.., last] if last == peer => "the primary ",
+            _ => "",
+        };
         format!("{role}{}", printable(peer))
     };
     let peers = match cause.peers.len() {
@@ -69,7 +78,7 @@ fn because(cause: &Cause, row: &Row, primary: Option<&str>) -> String {
         }
     };
     if !cause.slows_median {
-        return format!(", but {} at p99, because {fact}", TIME_TO_ALL_P99.formatted(row));
+        return format!(", and {} at p99 because {fact}", TIME_TO_ALL_P99.formatted(row));
     }
     let others = cause.others_ms.filter(|_| !row.is_strong());
     let others = others.map(|ms| format!("; the others had a write after {} ms", short(ms)));
@@ -91,8 +100,8 @@ fn for_steps(steps: Steps, base: Option<Steps>, row: &Row, ms: f64) -> String {
     } else if disk >= 0.5 {
         ", mostly for disk syncs".to_owned()
     } else if ms >= 2.0 * steps.total_ms {
-        // The recorded writes met no other write. Under load, a write also waits for earlier ones.
-        format!(" under load; a write alone took {} ms", short(steps.total_ms))
+        // The recorded writes are not like the timed ones, which may have queued, or met another primary.
+        format!("; a lone write afterwards took {} ms", short(steps.total_ms))
     } else if network + disk < 0.5 {
         String::new()
     } else if steps.hops == 1 {

@@ -67,7 +67,9 @@ pub(in crate::lab) fn choose_and_answer(
     let problem = match (&report.error, rows.iter().find(|it| !it.has_converged)) {
         (Some(error), _) => format!("the comparison is incomplete: {}", printable(error)),
         (_, Some(row)) => format!("the replicas did not converge in time after {}", row.setup),
-        _ if report.is_saturated() => "other processes saturated the machine".to_owned(),
+        _ if report.saturated_percent().is_some() => {
+            "other processes saturated the machine".to_owned()
+        }
         _ => return (study, answer),
     };
     (study, format!("None, because {problem}."))

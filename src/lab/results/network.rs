@@ -102,8 +102,10 @@ fn links_differ(links: [(f64, f64); 2], loss_difference: f64) -> bool {
 impl Member {
     /// Returns one of this member's rates, unless it is only a lower bound of what the link can carry.
     pub(in crate::lab) fn link_rate(&self, measured_mbit: Option<f64>) -> Option<f64> {
-        measured_mbit
-            .filter(|mbit| mbit * self.round_trip_ms * BYTES_PER_KILOBIT <= IN_FLIGHT_BYTES_MAX)
+        let in_flight = |mbit: f64| mbit * self.round_trip_ms * BYTES_PER_KILOBIT;
+        let highest = self.sends_mbit.into_iter().chain(self.receives_mbit).fold(0.0, f64::max);
+        // A transfer's rate varies, so a similar one in the other direction has the same limit.
+        measured_mbit.filter(|mbit| in_flight(highest.min(2.0 * mbit)) <= IN_FLIGHT_BYTES_MAX)
     }
 }
 

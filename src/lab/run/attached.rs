@@ -454,7 +454,8 @@ impl Attached<'_> {
             && run.detail.dropouts.is_empty()
             && session.wire_level >= LEVEL_28
         {
-            run.detail.explanation = Some(Box::pin(runner.explain(&run.result, &load)).await?);
+            let explained = runner.explain(&run.result, &load, monitor.first_primary());
+            run.detail.explanation = Some(Box::pin(explained).await?);
         }
         if session
             .await_ready()

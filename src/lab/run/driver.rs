@@ -159,10 +159,13 @@ pub(in crate::lab) async fn measure(
         record_reads(&answered_reads, point, run_state, costs, &mut run);
     }
     if point.is_explained(run_state.run) && has_converged {
+        let has_one_primary = point.is_strong() && point.layout().is_none();
+        let first_primary = has_one_primary.then_some(profile_indexes[0]);
         let mut live = profile_indexes;
         live.retain(|node| testbed.id(*node).is_some());
         let history = run_state.recorder.history_at(live.iter().copied());
-        let explained = explain(testbed, point, &run.result, &history, (&names, &live));
+        let explained =
+            explain(testbed, point, &run.result, &history, (&names, &live), first_primary);
         run.detail.explanation = Some(Box::pin(explained).await);
     }
     // If the experiment kept a node (the `joiner`) absent during the load, measure how it catches up.

@@ -102,6 +102,7 @@ pub(super) async fn explain(
     run: &RunResult,
     history: &History,
     (names, live): (&[String], &[usize]),
+    first_primary: Option<usize>,
 ) -> Explanation {
     // The profile's first node is the first primary.
     let writers = [1, 2].map(|index| live[index % live.len()]);
@@ -123,6 +124,7 @@ pub(super) async fn explain(
         names,
         history,
         relies_on_rounds: run.relies_on_rounds(),
+        first_primary: first_primary.filter(|node| live.contains(node)),
         notes,
         clock_error: Duration::ZERO,
         paths: paths.await.into_iter().flatten().collect(),

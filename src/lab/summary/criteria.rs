@@ -163,7 +163,7 @@ impl Metric {
     ///
     /// A time can also be missing because operations never finished. If 60% of the writes were refused, for example,
     /// there is no median time. So in a row with unserved operations, a missing time is returned as infinite, which
-    /// tables show as "not reached".
+    /// tables show as "refused" or "not reached".
     pub(in crate::lab) fn value(&self, row: &Row) -> Option<f64> {
         let has_unserved = !row.totals.complete
             || row.totals.measures.pairs_available_percent.is_some_and(|it| it < 100.0);
@@ -187,6 +187,7 @@ impl Metric {
     /// Formats the row's value with its unit.
     pub(in crate::lab) fn formatted(&self, row: &Row) -> String {
         match self.value(row) {
+            Some(f64::INFINITY) if row.has_correct_refusals() => "refused".to_owned(),
             Some(f64::INFINITY) => "not reached".to_owned(),
             None => "-".to_owned(),
             Some(count) if self.unit == "B" => bytes(count),

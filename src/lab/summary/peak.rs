@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::saved::{PLAIN_CLIENTS_VERSION, USUAL_VERSION};
 use super::warnings::SATURATED;
 use crate::lab::plan::peak::Setup;
+use crate::lab::results::network::median;
 use crate::lab::results::peak::Run;
 use crate::lab::results::statistics::Spread;
 use crate::lab::run::peak::cores;
@@ -73,11 +74,18 @@ impl Report {
         self.runs.push(run);
     }
 
-    /// Whether other processes disturbed the median run, so that the rates allow no verdict.
-    pub(in crate::lab) fn is_saturated(&self) -> bool {
-        let others =
-            Spread::of_numbers(Vec::from_iter(self.runs.iter().filter_map(|it| it.others_percent)));
-        others.median > Some(OTHERS_PERCENT_MAX)
+    /// Returns the share of the cores that other processes took, if it was too high in some row's median run. The rates
+    /// then allow no verdict.
+    pub(in crate::lab) fn saturated_percent(&self) -> Option<f64> {
+        let median_like = |run: &Run| {
+            let repeats = self.runs.iter().filter(|it| it.setup == run.setup);
+            median(repeats.filter_map(|it| it.others_percent))
+        };
+        self.runs
+            .iter()
+            .filter_map(median_like)
+            .reduce(f64::max)
+            .filter(|it| *it > OTHERS_PERCENT_MAX)
     }
 
     pub(crate) fn has_converged(&self) -> bool {
@@ -86,8 +94,7 @@ impl Report {
 
     /// The stored notes, and warnings about a busy machine and repeated values.
     pub(in crate::lab) fn all_notes(&self) -> Vec<String> {
-        let others = self.runs.iter().filter_map(|it| it.others_percent).fold(0.0, f64::max);
-        let busy = (others > OTHERS_PERCENT_MAX).then(|| format!(
+        let busy = self.saturated_percent().map(|others| format!(
             "Note: {SATURATED}: other processes took up to {others} % of the cores, so rates and projections are \
              unreliable. Repeat on an idle machine."
         ));

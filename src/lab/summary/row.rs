@@ -393,7 +393,7 @@ impl Row {
 
     /// Returns the verdict to display.
     pub(in crate::lab) fn verdict_label(&self) -> &'static str {
-        if self.has_correct_refusals() { "ok, with refusals" } else { self.summary.verdict.word() }
+        if self.has_correct_refusals() { "ok, refusals" } else { self.summary.verdict.word() }
     }
 
     /// Returns the suffix for the name of a row that did not do all its work.

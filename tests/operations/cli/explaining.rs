@@ -82,16 +82,23 @@ fn a_planted_cause_is_named_with_its_peer() {
     let large = "--values 4kb --rate 10";
     for (planted, flags, words) in [
         ("link = [{ from = 1, to = 3, latency = '10ms' }]", "", "the link between n2 and n4 takes"),
-        ("link = [{ from = 0, to = '*', latency = '10ms' }]", "", "because the primary n1 is "),
+        ("link = [{ from = 0, to = 4, latency = '20ms' }]", "", "primary n1 and n5 takes"),
+        ("link = [{ from = 0, to = '*', latency = '10ms' }]", "", "primary n1 is "),
+        ("link = [{ from = 0, to = '*', latency = '20ms' }]", "", "primary n1 is "),
+        ("link = [{ from = '0-2', to = '3-4', latency = '20ms' }]", "", "because n4 and n5 are "),
+        ("ports.4 = '1 Mbit/s'", "", "because n5 sends slowly"),
+        ("", "--loss 20%", "n1, because the links lose "),
         ("link = [{ from = '3-4', to = '*', latency = '4ms' }]", "", "because n4 and n5 are "),
         ("ports.3 = '2 Mbit/s'", large, "because n4 sends slowly"),
         ("downlinks.2 = '4 Mbit/s'", large, "because n3 receives slowly"),
         ("link = [{ from = 3, to = '*', loss = '10%' }]", "", "because n4 loses "),
         ("", "--interval 2s --deadline 1m", "waiting for rounds, which come every 2000 ms"),
     ] {
-        for seed in 1..=3 {
+        for seed in 1..=5 {
             let report = compare_on(planted, &format!("modes --seed {seed} {flags}"));
             let (text, page) = redrawn(&report);
+            let has_narrow_port = planted.contains("bit/s");
+            assert_eq!(text.contains("narrow port"), has_narrow_port, "seed {seed}: {text}");
             assert!(text.contains(words) && page.contains(words), "seed {seed}, {planted}: {text}");
         }
     }
@@ -185,6 +192,18 @@ fn a_typed_list_of_modes_is_in_the_answer() {
 }
 
 #[test]
+fn a_typed_list_of_sizes_pushes_neither_a_mode_nor_a_loss_out_of_the_answer() {
+    for (question, words) in [
+        ("modes", "Strong mode took"),
+        ("partition", "eventual mode had discarded"),
+        ("failover", "With rounds alone, losing"),
+    ] {
+        let (text, _) = redrawn(&compare(&format!("{question} --simulate --nodes 3,5,7")));
+        assert!(text.split("Result:").nth(1).unwrap().contains(words), "{text}");
+    }
+}
+
+#[test]
 fn a_downlink_limits_a_picture() {
     let planted = "port = '100 Mbit/s'\ndownlinks.1 = '8 Mbit/s'";
     let report = compare_on(planted, "pictures --nodes 2,4 --values 200kb");
@@ -209,4 +228,14 @@ fn a_measured_profile_keeps_its_names_and_gets_no_invented_member() {
     assert!(text.contains("its primary ada"), "{text}");
     let sizes = column(&compare_on(planted, "reads --writes 100"), "/nodes");
     assert!(sizes.iter().all(|nodes| *nodes == 5.0), "{sizes:?}");
+}
+
+/// The writes use a third of the downlink. With rounds every second, they reach all nodes in 33 ms.
+#[test]
+#[ignore = "known fault: frequent rounds fill a narrow downlink with copies of writes that are still on their way"]
+fn known_fault_frequent_rounds_congest_a_narrow_downlink() {
+    let flags =
+        "--consistency eventual --strategies eager+push-pull --values 4kb --rate 10 --writes 200";
+    let report = compare_on("downlinks.3 = '1 Mbit/s'", &format!("{flags} --interval 100ms"));
+    assert!(column(&report, "/converge_from_issue_ms/p50")[0] < 100.0, "{report}");
 }

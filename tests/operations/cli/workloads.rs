@@ -42,11 +42,7 @@ fn a_read_costs_the_round_trips_and_messages_of_its_place() {
 
 #[test]
 fn only_local_reads_are_stale_in_every_layout_and_with_a_voter_down() {
-    // With three layouts, the answer has room only for the waits.
-    for (flags, words) in [
-        ("primary,backup,non-voter --down 1", "Reads were stale only locally"),
-        ("backup --shards 2", "Stale reads"),
-    ] {
+    for flags in ["primary,backup,non-voter --down 1", "backup --shards 2"] {
         let report = on_even_links(&format!("reads --writes 12 --read-at local,{flags}"));
         let mut stale = 0;
         for run in report["runs"].as_array().expect("runs") {
@@ -55,7 +51,7 @@ fn only_local_reads_are_stale_in_every_layout_and_with_a_voter_down() {
             stale += run["stale_reads"]["stale"].as_u64().expect("a count");
         }
         assert!(stale > 0, "{flags}");
-        assert_page_has(&report, &[words]);
+        assert_page_has(&report, &["Reads were stale only locally"]);
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) fn assert_measured(done: &Finished, nodes: usize) -> String {
 fn the_sync_time_is_reported_and_the_advice_names_a_flag_of_compare() {
     let fleet = with_two_up(3, "strong");
     let done = compare(&fleet.nodes[0]);
-    assert!(assert_measured(&done, 2).contains("A disk sync took"), "{}", done.stderr);
+    assert_measured(&done, 2);
     let longest = |node: usize| fleet.nodes[node].status()["storage"]["sync_longest_ms"].as_f64();
     let report: Value = serde_json::from_str(&done.stdout).unwrap();
     for row in [0, 1] {

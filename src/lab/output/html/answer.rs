@@ -50,7 +50,7 @@ pub(super) struct Picture {
 
 /// How to read the bars.
 pub(super) const BARS_NOTE: &str = "Bars: times are medians unless a title says otherwise, and thin lines span the runs. Each \
-    column has its own scale. A dash: not measured. Not reached: that request failed, or was unfinished at the deadline.";
+    column has its own scale. A dash: not measured. Refused or not reached: that request failed, or was unfinished at the deadline.";
 
 /// The most rows in a picture of recorded runs.
 const PANELS_MAX: usize = 4;

@@ -28,7 +28,7 @@ pub(super) fn figure(rows: &[(&Row, String)]) -> Option<(Figure, Vec<(String, Pe
         .filter(|fate| timelines.iter().any(|(it, _)| it.counts.contains_key(fate)));
     let legend = met.map(style).map(|(text, pen)| (text.to_owned(), pen)).collect();
     let mut caption =
-        "The first run. A tick is a write that was acknowledged at once; only a sample is drawn."
+        "The first run. A tick is a write that was acknowledged in the usual time, and an orange bar one that waited longer. Only a sample is drawn."
             .to_owned();
     let hidden_count = timelines[0].0.machines.len().saturating_sub(LANES_MAX);
     let has_shards = rows.iter().any(|(row, _)| row.shape().is_some_and(|it| it.shards > 1));

@@ -45,8 +45,17 @@ pub(super) fn figure(rows: &[(&Row, String)]) -> Option<Figure> {
         draw(write, label, &names, &scale)
     });
     let mut caption = format!(
-        "A typical write at {}. Each arrow is a recorded message, and a dot shows when a peer has the write.",
+        "A typical write at {}. Each arrow is a recorded message, and a dot shows when a peer has the write. The black bar is the client's wait.",
         printable(&writer)
+    );
+    caption.extend(shown.iter().any(|(is_by_rounds, ..)| *is_by_rounds).then_some(
+        " With rounds only, nothing is pushed: a digest says what a peer has, and deltas exchange the rest.",
+    ));
+    let explanations = rows.iter().filter_map(|(row, _)| row.runs[0].detail.explanation.as_ref());
+    caption.extend(
+        explanations.filter_map(|it| it.former_primary.as_deref()).map(|name| {
+            format!(" It was made after the primary had moved from {}.", printable(name))
+        }),
     );
     let hidden_count = shown[0].2.peers.len().saturating_sub(names.len());
     caption.extend(

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Evidence;
 use super::write::{RecordedWrite, Step};
-use crate::lab::results::network::{Path, median};
+use crate::lab::results::network::{Path, lower_median, median};
 use crate::lab::results::result::rounded;
 use crate::lab::results::statistics::milliseconds;
 use crate::protocol::shard::narration::recording::Note;
@@ -59,7 +59,7 @@ pub(in crate::lab) enum CauseKind {
     Sending,
     /// The same for writes to the peer.
     Receiving,
-    /// The value is half of the round trip to the nearest other peer, in ms.
+    /// The value is half of the round trip to the other peers, in ms.
     Distance,
     /// The value is half of the link's round trip, in ms.
     Link,
@@ -99,14 +99,19 @@ impl Cause {
                 Some((writer, delays.collect()))
             });
         let inquiry = Inquiry { evidence, recorded, timed: timed.collect() };
+        let receiving_times = inquiry.timed.iter().flat_map(|(_, delays)| delays.iter().copied());
         // A narrow port also delays and drops pings, so it comes before the causes that pings show.
         let suspects = [
             inquiry.slow_disks(),
-            inquiry.narrow_ports(CauseKind::Sending),
-            inquiry.narrow_ports(CauseKind::Receiving),
-            inquiry.far_peers(),
+            inquiry.narrow_ports(CauseKind::Sending, inquiry.sending_times(f64::min)),
+            inquiry.narrow_ports(CauseKind::Receiving, receiving_times),
+            inquiry.far_peers(|all| all.into_iter().reduce(f64::min)),
+            // Peers in a far room are near each other.
+            inquiry.far_peers(lower_median),
             inquiry.slow_link(),
             inquiry.lossy_peers(),
+            // A small value shows a narrow port only by its last copy. Loss can delay that of every write too.
+            inquiry.narrow_ports(CauseKind::Sending, inquiry.sending_times(f64::max)),
         ];
         suspects.into_iter().flatten().find_map(|suspect| inquiry.confirm(&suspect))
     }
@@ -139,24 +144,32 @@ impl Inquiry<'_> {
         Some(Suspect { kind: CauseKind::Disk, peers, value })
     }
 
-    /// Judges each peer by the fastest write that it sent, or received. Neither loss nor a busy machine slows them all.
-    fn narrow_ports(&self, kind: CauseKind) -> Option<Suspect> {
-        let delays = self.timed.iter().flat_map(|(writer, delays)| {
-            delays.iter().map(move |(peer, ms)| {
-                (if kind == CauseKind::Sending { *writer } else { *peer }, *ms)
-            })
-        });
-        // Up to a round trip can be distance, or one more hop at a member that has no vote or no replica.
-        let round_trips = self.nearest(|path| path.round_trip_ms);
-        let margin = |peer: &usize| STANDS_OUT_MS + round_trips.get(peer).unwrap_or(&f64::MAX);
-        let (peers, value) = standing_out(lowest_per_peer(delays), margin)?;
+    /// Returns, for each timed write, its writer and the time to the peer that `pick` chooses.
+    fn sending_times(&self, pick: fn(f64, f64) -> f64) -> impl Iterator<Item = (usize, f64)> {
+        self.timed.iter().filter_map(move |(writer, delays)| {
+            Some((*writer, delays.iter().map(|(_, ms)| *ms).reduce(pick)?))
+        })
+    }
+
+    /// Judges each peer by the lowest of its `times`, since a busy machine does not raise them all.
+    fn narrow_ports(
+        &self,
+        kind: CauseKind,
+        times: impl Iterator<Item = (usize, f64)>,
+    ) -> Option<Suspect> {
+        // Distance can explain the way to the primary and back, and more at a member that has no vote or no replica.
+        let farthest =
+            self.per_peer(|path| path.shortest_ms, |all| all.into_iter().reduce(f64::max));
+        let margin = |peer: &usize| STANDS_OUT_MS + 1.5 * farthest.get(peer).unwrap_or(&f64::MAX);
+        let (peers, value) = standing_out(lowest_per_peer(times), margin)?;
         Some(Suspect { kind, peers, value })
     }
 
-    fn far_peers(&self) -> Option<Suspect> {
+    /// Judges each peer by the round trip that `pick` chooses among those of its links.
+    fn far_peers(&self, pick: fn(Vec<f64>) -> Option<f64>) -> Option<Suspect> {
         let (peers, round_trip) = always_standing_out(
-            self.nearest(|path| path.shortest_ms),
-            self.nearest(|path| path.round_trip_ms),
+            self.per_peer(|path| path.shortest_ms, pick),
+            self.per_peer(|path| path.round_trip_ms, pick),
         )?;
         Some(Suspect { kind: CauseKind::Distance, peers, value: round_trip / 2.0 })
     }
@@ -171,56 +184,79 @@ impl Inquiry<'_> {
         Some(Suspect { kind: CauseKind::Link, peers: ends.into(), value: round_trip / 2.0 })
     }
 
+    /// Suspects the lossiest peers if the links without them clearly lose less, and otherwise all links.
     fn lossy_peers(&self) -> Option<Suspect> {
-        let mut by_peer = BTreeMap::<_, Vec<_>>::new();
-        for (peer, loss) in self.at_both_ends(|path| path.loss_percent) {
-            by_peer.entry(peer).or_default().push(loss);
+        // Returns the mean loss of some links, and their number of pings.
+        let loss_of = |is_counted: &dyn Fn(&[usize; 2]) -> bool| {
+            let paths = self.evidence.paths.iter().filter(|(ends, _)| is_counted(ends));
+            let (losses, pings): (Vec<_>, Vec<_>) =
+                paths.map(|(_, path)| (path.loss_percent, f64::from(path.packets))).unzip();
+            (mean(&losses), pings.iter().sum::<f64>())
+        };
+        let mut losses =
+            Vec::from_iter(self.per_peer(|it| it.loss_percent, |all| Some(mean(&all))));
+        losses.sort_by(|one, other| other.1.total_cmp(&one.1));
+        let loss_min = LOSSY_FRACTION_MIN * losses.first()?.1;
+        let minority = losses.iter().take((losses.len() - 1) / 2);
+        let mut peers = BTreeSet::from_iter(minority.filter(|it| it.1 >= loss_min).map(|it| it.0));
+        let is_suspect = |ends: &[usize; 2]| ends.iter().any(|end| peers.contains(end));
+        let ((mut value, _), (others, pings)) =
+            (loss_of(&is_suspect), loss_of(&|it| !is_suspect(it)));
+        // A ping can be lost in both directions. The square root of such a count varies by 0.5.
+        let root_of_lost = |percent: f64| (2.0 * pings * percent / 100.0).sqrt();
+        let stands_out =
+            others < SHARE_MIN * value && root_of_lost(value) - root_of_lost(others) > 2.0;
+        if !stands_out {
+            (peers, value) = (BTreeSet::new(), loss_of(&|_| true).0);
         }
-        let mut losses = BTreeMap::from_iter(by_peer.iter().map(|(peer, it)| (*peer, mean(it))));
-        let highest = losses.values().copied().fold(0.0, f64::max);
-        losses.retain(|_, loss| *loss >= LOSS_PERCENT_MIN.max(LOSSY_FRACTION_MIN * highest));
-        let value = median(losses.values().copied())?;
-        if 2 * losses.len() >= by_peer.len() {
-            losses.clear();
-        }
-        Some(Suspect { kind: CauseKind::Loss, peers: losses.into_keys().collect(), value })
+        (value >= LOSS_PERCENT_MIN).then_some(Suspect { kind: CauseKind::Loss, peers, value })
     }
 
     /// Returns the suspect as the cause, if it explains enough of the time.
     fn confirm(&self, suspect: &Suspect) -> Option<Cause> {
         let all = self.times_to_all(|_, _| true);
-        let mut others = self.times_to_all(|writer, peer| !suspect.covers(writer, peer));
-        let others_ms = median(others.iter().copied()).map(rounded);
-        // If every write can meet the suspect, compare with those that were spared.
-        let spared_ms = *all.get(all.len() / 10)?;
-        if others.is_empty() {
-            others.push(spared_ms);
-        } else if suspect.kind == CauseKind::Disk && self.includes_primary(suspect) {
-            others = Vec::from_iter(
-                all.iter().copied().filter(|ms| *ms < spared_ms + suspect.value / 2.0),
-            );
-        }
-        let explains = |all_ms: f64, others_ms: f64| {
-            let is_by_delay = matches!(suspect.kind, CauseKind::Distance | CauseKind::Link);
-            // A write and its reply cross a link twice, and the queues of a busy link may double that.
-            let excess = all_ms - others_ms;
-            excess >= SHARE_MIN * all_ms && !(is_by_delay && excess > 4.0 * suspect.value)
+        let others = self.times_to_all(|writer, peer| !suspect.covers(writer, peer));
+        // A write and its reply cross a link twice, and the queues of a busy link may double that.
+        let is_delay = matches!(suspect.kind, CauseKind::Distance | CauseKind::Link);
+        let excess_max = if is_delay { 4.0 * suspect.value } else { f64::MAX };
+        // Every write can meet the primary, or loss on all links. The ones to compare with are then those it spared.
+        let is_primary = self.includes_primary(suspect);
+        let spared =
+            if is_primary || others.is_empty() { self.spared(&all, suspect)? } else { Vec::new() };
+        let explains = |average: fn(&[f64]) -> Option<f64>| {
+            [(&others, excess_max), (&spared, f64::MAX)].iter().any(|(without, excess_max)| {
+                average(&all).zip(average(without)).is_some_and(|(all_ms, without_ms)| {
+                    (SHARE_MIN * all_ms..=*excess_max).contains(&(all_ms - without_ms))
+                })
+            })
         };
-        let is_in_median = explains(median(all.iter().copied())?, median(others.iter().copied())?);
-        // Every strong write goes through the primary, so the timed writes cannot show its share.
+        let is_in_median = explains(|times| median(times.iter().copied()));
+        // A cause that slows all writes alike spares none, but the recorded writes show their waits for it.
         let is_on_path = self.share_of_recorded_time(suspect) >= SHARE_MIN
-            && (suspect.kind == CauseKind::Disk || self.includes_primary(suspect));
-        (is_in_median || is_on_path || explains(mean(&all), mean(&others))).then(|| {
+            && (suspect.kind == CauseKind::Disk || is_primary);
+        let is_in_mean = explains(|times| (!times.is_empty()).then(|| mean(times)));
+        (is_in_median || is_on_path || is_in_mean).then(|| {
             let mut peers = Vec::from_iter(suspect.peers.iter().map(|it| self.name(*it)));
             peers.sort();
+            let others_ms = median(others).filter(|_| is_in_median && !is_primary);
             Cause {
                 kind: suspect.kind,
                 peers,
                 value: rounded(suspect.value),
                 slows_median: is_in_median || is_on_path,
-                others_ms: others_ms.filter(|_| is_in_median && suspect.kind != CauseKind::Disk),
+                others_ms: others_ms.map(rounded),
             }
         })
+    }
+
+    /// Returns the times of the writes that are too fast to have met the suspect. `all` is in ascending order.
+    fn spared(&self, all: &[f64], suspect: &Suspect) -> Option<Vec<f64>> {
+        // If the primary has moved away from the suspect, only the recorded writes may have been spared.
+        let recorded = median(self.recorded.iter().map(RecordedWrite::to_all_ms));
+        let fast_ms = all.get(all.len() / 10)?.min(recorded.unwrap_or(f64::MAX));
+        let margin_ms = if suspect.kind == CauseKind::Loss { 0.0 } else { suspect.value / 2.0 };
+        let timed = all.iter().copied().filter(|ms| *ms < fast_ms + margin_ms);
+        Some(timed.chain([fast_ms]).collect())
     }
 
     /// Returns each timed write's time to the last of the peers that `counts` for its writer, in ascending order.
@@ -253,18 +289,21 @@ impl Inquiry<'_> {
     }
 
     fn includes_primary(&self, suspect: &Suspect) -> bool {
-        let mut primaries = self.recorded.iter().filter_map(|write| write.primary);
-        primaries.any(|primary| suspect.peers.contains(&self.number(primary)))
+        let later = self.recorded.iter().filter_map(|write| Some(self.number(write.primary?)));
+        later.chain(self.evidence.first_primary).any(|primary| suspect.peers.contains(&primary))
     }
 
-    /// Returns each peer's lowest figure over its links.
-    fn nearest(&self, figure: fn(&Path) -> f64) -> BTreeMap<usize, f64> {
-        lowest_per_peer(self.at_both_ends(figure))
-    }
-
-    fn at_both_ends(&self, figure: fn(&Path) -> f64) -> impl Iterator<Item = (usize, f64)> {
-        let paths = self.evidence.paths.iter();
-        paths.flat_map(move |(ends, path)| ends.map(|peer| (peer, figure(path))))
+    /// Returns for each peer what `summarize` makes of the figures of its links.
+    fn per_peer(
+        &self,
+        figure: fn(&Path) -> f64,
+        summarize: fn(Vec<f64>) -> Option<f64>,
+    ) -> BTreeMap<usize, f64> {
+        let mut figures = BTreeMap::<_, Vec<_>>::new();
+        for (ends, path) in &self.evidence.paths {
+            ends.iter().for_each(|peer| figures.entry(*peer).or_default().push(figure(path)));
+        }
+        figures.into_iter().filter_map(|(peer, all)| Some((peer, summarize(all)?))).collect()
     }
 
     /// Converts a peer's index in a recorded write to its number in the run.

@@ -29,6 +29,8 @@ pub(in crate::lab) struct Explanation {
     /// What the first of those writes that began at a backup waited for.
     pub(in crate::lab) steps: Option<Steps>,
     pub(in crate::lab) cause: Option<Cause>,
+    /// The name of the primary at the start of the timed writes, if the recorded ones had another.
+    pub(in crate::lab) former_primary: Option<String>,
 }
 
 /// What was observed for an explanation. Peers have the numbers that they have in the run.
@@ -38,6 +40,8 @@ pub(in crate::lab) struct Evidence<'a> {
     pub(in crate::lab) history: &'a History,
     /// Whether only rounds carried the writes. Their time then says nothing about any peer.
     pub(in crate::lab) relies_on_rounds: bool,
+    /// The primary at the start of the timed writes. `None` in eventual mode, and with shards.
+    pub(in crate::lab) first_primary: Option<usize>,
     /// The notes of each live peer, or of none.
     pub(in crate::lab) notes: Vec<PeerNotes>,
     /// Bounds the error of a time difference between two peers' notes.
@@ -57,7 +61,10 @@ impl Explanation {
         let median = |mut writes: Vec<RecordedWrite>| writes.swap_remove((writes.len() - 1) / 2);
         let writes = Vec::from_iter(by_writer.into_iter().map(median));
         let steps = writes.iter().find(|it| it.is_from_backup()).map(RecordedWrite::steps);
-        Self { writes, steps, cause }
+        let explanation = Self { writes, steps, cause, former_primary: None };
+        let first_primary = evidence.first_primary.map(|number| evidence.names[number].clone());
+        let has_moved = |first: &String| explanation.primary().is_some_and(|last| last != first);
+        Self { former_primary: first_primary.filter(has_moved), ..explanation }
     }
 
     /// Returns the name of the primary that ordered the recorded writes.

@@ -17,6 +17,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         &self,
         run: &RunResult,
         load: &Load,
+        first_primary: Option<usize>,
     ) -> Result<Explanation, AttachError> {
         let (session, ids) = (self.session, self.session.ids());
         let live = session.live_peers();
@@ -39,6 +40,7 @@ impl<R: MemberRpc> Runner<'_, R> {
             names: &session.names(),
             history: &load.history,
             relies_on_rounds: run.relies_on_rounds(),
+            first_primary: first_primary.filter(|_| self.layout.is_none()),
             notes,
             clock_error,
             paths,

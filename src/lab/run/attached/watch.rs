@@ -19,6 +19,7 @@ use crate::lab::results::result::rounded;
 use crate::lab::results::statistics::milliseconds;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
+use crate::protocol::model::level::LEVEL_29;
 use crate::protocol::operation::Mode;
 use crate::protocol::version::VersionVector;
 use crate::server::rpc::member::Snapshot;
@@ -92,11 +93,19 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 names[last]
             ),
         };
+        // Earlier levels have no command that ends a phase.
+        let early_end =
+            if self.session.wire_level >= LEVEL_29 { "once it has caught up, or " } else { "" };
         format!(
-            "Now unplug or stop one machine other than {}, and bring it back 5 s later. {primary_hint} The run ends once it has caught up, or in {} s.",
+            "Now unplug or stop one machine other than {}, and bring it back 5 s later. {primary_hint} The run ends {early_end}in {} s.",
             names[COORDINATOR],
             length.as_secs()
         )
+    }
+
+    /// Returns the primary at the start, if there was just one.
+    pub(super) fn first_primary(&self) -> Option<usize> {
+        self.primaries.first().copied().filter(|_| self.primaries.len() == 1)
     }
 
     /// Polls until an error occurs, so the caller races it against the run. With `expects_failure`, a peer that drops

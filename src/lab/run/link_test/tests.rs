@@ -253,4 +253,12 @@ fn a_rate_that_the_round_trip_limits_is_a_lower_bound() {
     );
     let text = future::block_on(measure(&lan, NodeId(0), &|_| ())).unwrap().profile_toml();
     assert!(!text.contains("162"), "{text}");
+
+    let uneven = |mbit| Member {
+        round_trip_ms: 20.0,
+        sends_mbit: Some(mbit),
+        receives_mbit: Some(150.0),
+        ..Member::default()
+    };
+    assert_eq!([98.0, 4.0].map(|it| uneven(it).link_rate(Some(it))), [None, Some(4.0)]);
 }
