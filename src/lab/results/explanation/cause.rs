@@ -100,9 +100,11 @@ impl Cause {
             });
         let inquiry = Inquiry { evidence, recorded, timed: timed.collect() };
         let receiving_times = inquiry.timed.iter().flat_map(|(_, delays)| delays.iter().copied());
-        // A narrow port also delays and drops pings, so it comes before the causes that pings show.
+        // A narrow port also delays and drops pings, so it comes before the causes that pings show. But it cannot cause
+        // loss on all links, and under such loss even a peer's fastest write may have waited for a resend.
         let suspects = [
             inquiry.slow_disks(),
+            inquiry.lossy_peers().filter(|suspect| suspect.peers.is_empty()),
             inquiry.narrow_ports(CauseKind::Sending, inquiry.sending_times(f64::min)),
             inquiry.narrow_ports(CauseKind::Receiving, receiving_times),
             inquiry.far_peers(|all| all.into_iter().reduce(f64::min)),
