@@ -12,7 +12,7 @@ use super::plan::{Act, Plan, Wires, wall_at};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::StoredTable;
-use crate::protocol::model::level::{LEVEL_28, LEVEL_29, LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_29, LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::operation::Mode;
 use crate::protocol::overlay::Overlay;
 #[cfg(test)]
@@ -27,7 +27,7 @@ const OLDEST_LEVEL_ONE_IN: u64 = 16;
 const PREVIOUS_LEVEL_ONE_IN: u64 = 4;
 
 /// The previous release's wire level, at which a cluster runs while it is upgraded to this build.
-pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_28;
+pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_29;
 
 /// One trial in this many has the default backlog size. The others have a size of 0, so that a retired member must
 /// resync when it returns.

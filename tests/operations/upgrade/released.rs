@@ -18,8 +18,8 @@ use crate::common::{
     Client, Launch, NodeProcess, PROGRAM, Reply, eventually, free_port, quorumor, succeed,
 };
 
-/// The commit of 0.9.0.
-const COMMIT: &str = "f1d5ea4d";
+/// The commit of 0.10.0.
+const COMMIT: &str = "376e0545";
 
 /// One more than the replicas and the voters, so that some shards are held by upgraded nodes only.
 const NODES: usize = 4;
