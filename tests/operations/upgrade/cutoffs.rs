@@ -2,14 +2,16 @@
 
 use crate::common::fixtures::start_strong;
 
+/// Each release, with the Unix time at which the day began on which its fixtures were written.
+const RELEASES: [(&str, u64); 2] = [("0.9.0", 1_798_934_400), ("0.10.0", 1_799_020_800)];
+
 /// The void write stays out, the TTL keeps its start, and the node that was cut off can write.
-fn cutoffs_survive(name: &str, flags: &[&str]) {
-    let (_directories, nodes) = start_strong("0.9.0", name, flags);
+fn cutoffs_survive((release, day): (&str, u64), name: &str, flags: &[&str]) {
+    let (_directories, nodes) = start_strong(release, name, flags);
     for (length, node) in (4..).zip(&nodes) {
         assert_eq!(node.ask(&["RPUSH", "list", "new"]).text(), length.to_string());
-        // 4,000,000,000 s after the fixture was written, on 3 January 2027.
         let expiry: u64 = node.ask(&["EXPIRETIME", "lease"]).text().parse().unwrap();
-        assert!((5_798_934_400..5_799_020_800).contains(&expiry), "{expiry}");
+        assert!((day..day + 86_400).contains(&(expiry - 4_000_000_000)), "{expiry}");
     }
     let list = nodes[2].ask(&["LRANGE", "list", "0", "-1"]).text();
     assert_eq!(list, "before during after new new new");
@@ -17,10 +19,14 @@ fn cutoffs_survive(name: &str, flags: &[&str]) {
 
 #[test]
 fn cutoffs_survive_without_shards() {
-    cutoffs_survive("cutoffs", &[]);
+    for release in RELEASES {
+        cutoffs_survive(release, "cutoffs", &[]);
+    }
 }
 
 #[test]
 fn cutoffs_survive_with_shards() {
-    cutoffs_survive("sharded-cutoffs", &["--shards=2", "--replicas=3"]);
+    for release in RELEASES {
+        cutoffs_survive(release, "sharded-cutoffs", &["--shards=2", "--replicas=3"]);
+    }
 }
