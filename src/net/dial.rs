@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future;
 use quinn::ConnectionError;
@@ -44,6 +44,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// operator has changed something.
 const REFUSED_BACKOFF_MIN: Duration = Duration::from_secs(5);
 const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// For this long after the loss of its link, an address is dialled before those that have never answered.
+const RECENT_LINK_TIME: Duration = Duration::from_secs(60);
 /// Jitter multiplies a backoff by a random factor from this to 1.25.
 const JITTER_FACTOR_MIN: f64 = 0.75;
 
@@ -99,6 +101,8 @@ struct DialTask<'a> {
     known_peer: Option<NodeId>,
     /// Whether the current link to the peer came from this task's own attempt.
     dialled_current_link: bool,
+    /// When the peer was last linked, if it was since this node started.
+    last_linked_at: Option<Instant>,
     backoff: DialBackoff,
 }
 
@@ -112,6 +116,7 @@ impl<'a> DialTask<'a> {
             members_only: known_peer.is_some(),
             known_peer,
             dialled_current_link: false,
+            last_linked_at: None,
             backoff: DialBackoff::new(),
         }
     }
@@ -129,6 +134,7 @@ impl<'a> DialTask<'a> {
                 let linked_since = net.now();
                 let should_replace = self.wait_while_linked().await;
                 self.confirm_peer();
+                self.last_linked_at = Some(net.now());
                 if !should_replace {
                     self.back_off_after_link(linked_since.elapsed()).await;
                     continue;
@@ -165,6 +171,15 @@ impl<'a> DialTask<'a> {
     /// Dials once, and backs off if that brings no new link. Returns `Break` if the task should end.
     async fn dial_once(&mut self) -> ControlFlow<()> {
         let (net, address) = (self.net, self.address);
+        let is_expected = self.last_linked_at.is_some_and(|at| at.elapsed() < RECENT_LINK_TIME)
+            || net.inner.candidates.lock().expected_node(address, net.now()).is_some();
+        // The peer may dial this node while the task waits for its turn.
+        let was_linked = self.current_link().is_some();
+        let is_needless = || !self.owns_candidate() || self.current_link().is_some() && !was_linked;
+        let needless = until(&net.inner.links_changed, is_needless);
+        if cancel_on(needless, net.inner.dial_budget.turn(address, is_expected)).await.is_none() {
+            return ControlFlow::Continue(());
+        }
         let mut healed = pin!(net.wait_for_heal(address));
         // If the attempt gets no answer, it keeps waiting during the backoff that follows it; see `extra_timeout`.
         let (began_at, extra_timeout) = (net.now(), self.backoff.extra_timeout());

@@ -32,8 +32,9 @@
 //! - `invitation`: hands the secret to a machine that knows a short code.
 //! - `link_failure`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: tests whether a peer would
 //!   link, for `quorumor doctor`.
-//! - `candidates`: the table of addresses to dial; `dial`: dials and redials them; `discovery`: finds them on the LAN;
-//!   `outage` and `congestion`: let a link survive a network cut and resume as soon as it heals.
+//! - `candidates`: the table of addresses to dial; `dial`: dials and redials them; `dial_budget`: limits the packets of
+//!   unanswered dials; `discovery`: finds addresses on the LAN.
+//! - `outage` and `congestion`: let a link survive a network cut and resume as soon as it heals.
 //! - `relay`, `tunnels`: links through a third node; `paths`, `probes`: which path a link takes; `sideband`: the
 //!   packets for relaying and for measuring paths; `fallback`: detects that those packets are blocked.
 //! - `resolve`: peers given by host name.
@@ -71,6 +72,7 @@ mod cluster_id;
 mod congestion;
 mod datagrams;
 mod dial;
+mod dial_budget;
 pub mod discovery;
 mod driver;
 mod duplicate_identity;
@@ -179,6 +181,7 @@ struct Inner {
     links_changed: Event,
     /// The addresses to dial.
     candidates: Mutex<Candidates>,
+    dial_budget: Arc<dial_budget::DialBudget>,
     discovery: Discovery,
     quarantine: Quarantine,
     refusals: Mutex<Refusals>,
@@ -280,6 +283,7 @@ impl Net {
         let socket = Socket::new(socket, emulation.clone(), faults.clone(), Arc::clone(&traffic))
             .map_err(listen_error)?;
         let (weak_socket, tunnels) = (Arc::downgrade(&socket), Arc::clone(&socket.tunnels));
+        let dial_budget = Arc::clone(&socket.dial_budget);
         let sideband = socket.sideband_inbox.receiver.clone();
         let endpoint = new_endpoint(quic.endpoint, &quic.connections, address, socket)
             .map_err(listen_error)?;
@@ -311,6 +315,7 @@ impl Net {
             links: RwLock::default(),
             links_changed: Event::new(),
             candidates: Mutex::default(),
+            dial_budget,
             discovery,
             quarantine: Quarantine::default(),
             refusals: Mutex::default(),

@@ -3,7 +3,8 @@
 //! This socket replaces quinn's own socket for async-std. Under QUIC, it adds:
 //! - an emulated network ([`Emulation`]), and injected link faults (`faults.rs`), which drop or delay packets;
 //! - *tunnels*, which carry a connection's packets through another member (`tunnels.rs`);
-//! - the *sideband*, non-QUIC packets that share the port (`sideband.rs`).
+//! - the *sideband*, non-QUIC packets that share the port (`sideband.rs`);
+//! - a limit on the packets of unanswered dials (`dial_budget.rs`).
 //!
 //! Without emulation it is also faster than quinn's socket:
 //! - it sends at once, and pauses briefly only after the kernel has refused a packet;
@@ -30,6 +31,7 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller};
 
 use super::datagrams::Datagrams;
+use super::dial_budget::{DialBudget, is_initial};
 use super::driver::{self, Alarm, Readiness};
 use super::emulation::Emulation;
 use super::faults::Faults;
@@ -111,6 +113,7 @@ pub(super) struct Socket {
     traffic: Arc<Traffic>,
     pub(super) tunnels: Arc<Tunnels>,
     pub(super) sideband_inbox: Inbox,
+    pub(super) dial_budget: Arc<DialBudget>,
     is_ipv6: bool,
     /// Whether the kernel refused the last packet, so that sending must pause.
     is_buffer_full: AtomicBool,
@@ -138,12 +141,15 @@ impl Socket {
                 log::debug!("the kernel keeps its own buffer size: {error}");
             }
         }
+        let dial_budget =
+            DialBudget::new(options.send_buffer_size().unwrap_or(KERNEL_BUFFER_BYTES));
         socket.set_nonblocking(true)?;
         let mut io = mio::net::UdpSocket::from_std(socket);
         let socket = Arc::new(Self {
             readiness: Readiness::register(&mut io)?,
             tunnels: Arc::default(),
             sideband_inbox: Inbox::new(),
+            dial_budget: Arc::new(dial_budget),
             is_ipv6: io.local_addr()?.is_ipv6(),
             io,
             syscalls: datagrams,
@@ -228,6 +234,10 @@ impl AsyncUdpSocket for Socket {
             self.tunnels.send(transmit);
             return Ok(());
         }
+        // To QUIC, a packet that the budget refuses is lost.
+        if is_initial(transmit.contents) && !self.dial_budget.admits(transmit.destination) {
+            return Ok(());
+        }
         let result = match &self.faults {
             Some(faults) if faults.intercept_outgoing(transmit) => Ok(()),
             _ => self.send_emulated(transmit),
@@ -265,6 +275,11 @@ impl AsyncUdpSocket for Socket {
                     }
                     let metas = metas.get_mut(..count).unwrap_or_default();
                     self.traffic.count_received(metas);
+                    for (meta, datagram) in metas.iter().zip(&*bufs) {
+                        if is_initial(datagram) {
+                            self.dial_budget.on_answer(meta.addr);
+                        }
+                    }
                     if let Some(faults) = &self.faults {
                         faults.intercept_incoming(bufs, metas);
                     }

@@ -3,22 +3,17 @@
 #![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
 
 use std::fs;
-use std::path::Path;
 
 use super::unlinked::{assert_explained, lan};
 use super::{World, ip};
-use crate::common::needs::tool;
 use crate::common::{Finished, PROGRAM, eventually, finish, succeed};
 
 /// The start of a command line whose program sends as on a Mac.
 fn on_a_mac(world: &World) -> Vec<String> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operations/discovery/mac.c");
-    let [library, denied] = ["mac.so", "denied"].map(|it| world.folder.path().join(it));
-    succeed(tool("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).arg("-ldl"));
     vec![
         "env".to_owned(),
-        format!("LD_PRELOAD={}", library.display()),
-        format!("LOCAL_NETWORK_DENIED={}", denied.display()),
+        world.preload("mac"),
+        format!("LOCAL_NETWORK_DENIED={}", world.folder.path().join("denied").display()),
         PROGRAM.to_owned(),
     ]
 }

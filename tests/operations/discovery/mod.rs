@@ -4,6 +4,7 @@
 
 mod attach;
 mod clients;
+mod dead;
 mod detour;
 mod directories;
 mod explained;
@@ -32,7 +33,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::common::lan::{Lan, Plug, ip};
-use crate::common::needs::require;
+use crate::common::needs::{require, tool};
 use crate::common::{self, eventually, finish, quorumor, succeed};
 
 /// Fake answers in the flood.
@@ -78,6 +79,14 @@ impl World {
 
     fn quorumor(&self, machine: &str) -> Command {
         self.on(machine, Path::new(env!("CARGO_BIN_EXE_quorumor")))
+    }
+
+    /// Compiles a C file of this folder. Returns the argument of `env` that preloads it.
+    fn preload(&self, name: &str) -> String {
+        let source = format!("{}/tests/operations/discovery/{name}.c", env!("CARGO_MANIFEST_DIR"));
+        let library = self.folder.path().join(format!("{name}.so"));
+        succeed(tool("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).args([&source, "-ldl"]));
+        format!("LD_PRELOAD={}", library.display())
     }
 
     fn secret(&self, name: &str) -> String {
