@@ -127,6 +127,24 @@ fn stripes_cost_little_where_they_gain_nothing() -> Result<(), Broken> {
     assert_no_slower(&Links::ports(20).profile(), 5)
 }
 
+/// Each port needs 176 ms for 11 copies of two values, with or without stripes.
+#[test]
+fn a_burst_at_all_nodes_takes_little_longer_than_the_ports_need() -> Result<(), Broken> {
+    let mut cluster = Setup::EVENTUAL.start(12, 5, builtin("lan"))?;
+    let mut times = Vec::new();
+    for _ in 0..6 {
+        let keys = Result::<Vec<_>, _>::from_iter((0..24).map(|it| cluster.set(it % 12, MB)))?;
+        times.push(T.mul_f64(arrival(&mut cluster, &keys, None)?));
+        cluster.settle()?;
+    }
+    assert!(times.iter().all(|time| *time <= 240 * MS), "{times:?}");
+    // The bursts say nothing against stripes. Whole copies would take 88 ms.
+    let key = cluster.set(0, MB)?;
+    let alone = T.mul_f64(arrival(&mut cluster, &[key], None)?);
+    assert!(alone < 44 * MS, "{alone:?}");
+    Ok(())
+}
+
 /// Each port needs 32 ms for four copies. The windows outgrow a picture one after another.
 #[test]
 fn writers_on_a_fast_lan_do_not_hold_up_their_own_requests() -> Result<(), Broken> {
