@@ -5,12 +5,15 @@ use std::{fs, thread};
 
 use crate::Settings;
 use crate::cluster::{Cluster, SETTLING, System};
+use crate::common::Client;
 use crate::common::bench::Server;
-use crate::common::{Client, Reply};
-use crate::load::SEED;
+use crate::load::{Pace, SEED, set_random_key};
 use crate::table::Table;
 
 const GAP: Duration = Duration::from_millis(5);
+/// The gap at 10,000 writes/s, and how many times as many writes are made then.
+const SHORT_GAP: Duration = Duration::from_micros(100);
+const SHORT_GAP_FACTOR: u32 = 25;
 
 pub(crate) fn run(settings: &Settings) {
     let (writes, mut systems) = (settings.number("writes", 600) as u32, settings.systems());
@@ -20,31 +23,35 @@ pub(crate) fn run(settings: &Settings) {
         for size in settings.numbers("sizes", "5,20") {
             let cluster = systems[at].start(size);
             thread::sleep(SETTLING);
-            let (busy, took) = spent(&cluster, || write(&cluster, writes));
+            let (busy, took) = spent(&cluster, || write(&cluster, writes, GAP));
             let (idle, _) = spent(&cluster, || thread::sleep(took));
             let [nanos, turns] = [0, 1].map(|at| (busy[at] - idle[at]) / f64::from(writes));
             column.compare(&format!("{size} nodes, CPU µs per write"), 0, nanos / 1e3);
             column.compare(&format!("{size} nodes, wake-ups per write"), 1, turns);
             let at_rest = idle[0] / 1e6 / took.as_secs_f64();
             column.compare(&format!("{size} nodes, CPU ms per s at rest"), 1, at_rest);
+            let writes = SHORT_GAP_FACTOR * writes;
+            let (busy, took) = spent(&cluster, || write(&cluster, writes, SHORT_GAP));
+            let micros = (busy[0] / 1e3 - at_rest * 1e3 * took.as_secs_f64()) / f64::from(writes);
+            column.compare(&format!("{size} nodes, CPU µs per write at 10,000/s"), 0, micros);
         }
     });
     println!(
-        "{writes} SETs of 100 bytes on random keys, one every {} ms. The sum of `schedstat` over all threads of all \
+        "{writes} SETs of 100 bytes on random keys, one every {} ms, and {SHORT_GAP_FACTOR} times as many single ones at 10,000/s. \
+         The sum of `schedstat` over all threads of all \
          nodes, less that of an equally long idle time.\n",
         GAP.as_millis()
     );
     table.print();
 }
 
-fn write(cluster: &Cluster, writes: u32) {
+fn write(cluster: &Cluster, writes: u32, gap: Duration) {
     let (mut client, mut rng) =
         (Client::connect(cluster.written().redis), fastrand::Rng::with_seed(SEED));
-    let (start, value) = (Instant::now(), "x".repeat(100));
-    for number in 1..=writes {
-        let reply = client.ask(&["SET", &format!("key:{:012}", rng.u32(..100_000)), &value]);
-        assert!(matches!(reply, Reply::Simple(_)), "{reply:?}");
-        thread::sleep((GAP * number).saturating_sub(start.elapsed()));
+    let mut pace = Pace::new();
+    for _ in 0..writes {
+        set_random_key(&mut client, &mut rng);
+        pace.wait(gap);
     }
 }
 

@@ -80,6 +80,29 @@ fn drive(server: &Server, mut fill: impl FnMut(&mut Batch)) -> f64 {
     answered as f64 / start.elapsed().as_secs_f64()
 }
 
+/// The schedule of a client that writes at a steady rate.
+pub(crate) struct Pace(Instant);
+
+impl Pace {
+    pub(crate) fn new() -> Self {
+        Self(Instant::now())
+    }
+
+    /// Sleeps until the next write is due. A client that is late catches up.
+    pub(crate) fn wait(&mut self, interval: Duration) {
+        self.0 += interval;
+        thread::sleep(self.0.saturating_duration_since(Instant::now()));
+    }
+}
+
+/// Sets one of 100,000 keys, and waits for the reply.
+pub(crate) fn set_random_key(client: &mut Client, rng: &mut Rng) {
+    let mut batch = Batch::default();
+    batch.set(rng.usize(..100_000));
+    client.send(&batch.bytes);
+    batch.await_replies(client);
+}
+
 /// Runs `work` while one connection sets random keys at a steady rate. Whenever its replies are in, it sends all writes
 /// that have become due. Also returns the rate that it has reached.
 pub(crate) fn beside<T: Send>(

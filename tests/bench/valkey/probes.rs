@@ -12,7 +12,7 @@ use nix::sys::time::{TimeVal, TimeValLike};
 
 use crate::cluster::Cluster;
 use crate::common::{Client, PATIENCE, Reply};
-use crate::load::SEED;
+use crate::load::{Pace, SEED, set_random_key};
 
 const SUBSCRIBE: &[u8] = b"SUBSCRIBE __keyspace@0__:probe\r\n";
 const SUBSCRIBED: &[u8] = b"*3\r\n$9\r\nsubscribe\r\n$20\r\n__keyspace@0__:probe\r\n:1\r\n";
@@ -24,9 +24,28 @@ pub(crate) struct Probe {
     pub(crate) everywhere: Duration,
 }
 
+/// What the probing client writes besides its probes.
+#[derive(Clone, Copy)]
+pub(crate) enum Company {
+    None,
+    /// So many writes, one after the other, just before each probe.
+    Burst(usize),
+    /// Single writes at this interval, of which the probe is one.
+    Steady(Duration),
+}
+
 /// Times writes by the peers' keyspace notifications. They are read only after the gap that follows the write, so
 /// observing takes no CPU time from it.
 pub(crate) fn notified(cluster: &Cluster, gap: Duration, count: usize) -> Vec<Probe> {
+    notified_in(Company::None, cluster, gap, count)
+}
+
+pub(crate) fn notified_in(
+    company: Company,
+    cluster: &Cluster,
+    gap: Duration,
+    count: usize,
+) -> Vec<Probe> {
     let peers = &cluster.servers[1..];
     let notify = |events: &str| {
         for peer in peers {
@@ -37,13 +56,27 @@ pub(crate) fn notified(cluster: &Cluster, gap: Duration, count: usize) -> Vec<Pr
     notify("K$");
     let subscribers: Vec<_> = peers.iter().map(|it| subscribe(it.redis)).collect();
     let (mut writer, mut rng) = (Client::connect(cluster.written().redis), Rng::with_seed(SEED));
+    let mut pace = Pace::new();
     let probe = |_| {
         let request = set(&random_value());
+        match company {
+            Company::None => {}
+            Company::Burst(count) => (0..count).for_each(|_| set_random_key(&mut writer, &mut rng)),
+            Company::Steady(interval) => pace.wait(interval),
+        }
         let sent = SystemTime::now();
         writer.send(&request);
         assert_eq!(writer.reply().unwrap().text(), "OK");
         let replied = sent.elapsed().unwrap();
-        thread::sleep(jittered(gap, &mut rng));
+        let gap = jittered(gap, &mut rng);
+        if let Company::Steady(interval) = company {
+            for _ in 1..gap.as_micros() / interval.as_micros() {
+                pace.wait(interval);
+                set_random_key(&mut writer, &mut rng);
+            }
+        } else {
+            thread::sleep(gap);
+        }
         let last = subscribers.iter().map(next_arrival).max().expect("a peer");
         Probe { replied, everywhere: last.duration_since(sent).unwrap() }
     };

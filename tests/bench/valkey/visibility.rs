@@ -14,7 +14,7 @@ use fastrand::Rng;
 use crate::Settings;
 use crate::cluster::{Cluster, SETTLING, System, microseconds};
 use crate::load::{self, SEED};
-use crate::probes::{self, Probe};
+use crate::probes::{self, Company, Probe};
 use crate::serf::{self, Rpc};
 use crate::table::{Column, Table};
 
@@ -43,7 +43,8 @@ pub(crate) fn run(settings: &Settings) {
         "Microseconds from sending a write until all nodes have it, in {rounds} slices per store. A slice has \
          {samples} writes about {GAP:?} apart, or {sparse_samples} about {HUMAN_GAP:?} apart. *Notified* is the kernel's \
          timestamp on the last peer's keyspace notification. *Polled* asks the peers with GET, from one thread. The load \
-         is SET on {range} random keys at the same node.\n"
+         is SET on {range} random keys at the same node, from another client. *Last of five in a row* and *one of \
+         10,000/s* time a write among the same client's others, each of which waits for its reply.\n"
     );
     for size in settings.numbers("sizes", "5,20") {
         let clusters: Vec<_> = systems.iter().map(|it| it.start(size)).collect();
@@ -53,6 +54,17 @@ pub(crate) fn run(settings: &Settings) {
             let Some(cluster) = clusters.get(at) else {
                 return on_serf(settings.serf.as_ref().unwrap(), size, sparse_samples, column);
             };
+            let steady = Company::Steady(Duration::from_secs_f64(1.0 / LOAD_PER_SECOND));
+            for (case, company) in
+                [("Last of five in a row", Company::Burst(4)), ("One of 10,000/s", steady)]
+            {
+                record(
+                    case,
+                    "notified",
+                    &probes::notified_in(company, cluster, GAP, samples),
+                    column,
+                );
+            }
             for &(name, method) in &methods {
                 record("Idle", name, &method(cluster, GAP, samples), column);
                 record("150 ms apart", name, &method(cluster, HUMAN_GAP, sparse_samples), column);
