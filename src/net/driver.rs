@@ -373,7 +373,7 @@ impl Driver {
             if HAS_CORKED_WORK.get() {
                 self.unpark();
             }
-            if let Err(error) = pressure::measure(|| self.poll.lock().poll(&mut events, timeout))
+            if let Err(error) = pressure::poll(&mut self.poll.lock(), &mut events, timeout)
                 && error.kind() != ErrorKind::Interrupted
             {
                 log::error!("the QUIC event loop failed: {error}; restart the node");

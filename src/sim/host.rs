@@ -225,8 +225,8 @@ impl Replica {
     /// Lets the shard delay its pushes as a server would, and promises to call it again when they are due. A simulated
     /// node takes no CPU time, so it is never busy.
     fn allow_delayed_pushes(&mut self) {
-        let is_busy = false;
-        self.output.comes_back = self.shard.gossip().should_gather_pushes(is_busy);
+        let expects_input = false;
+        self.shard.allow_held_pushes(expects_input, &mut self.output);
     }
 
     /// Calls `run` with the agent, if there is one. Its `ReplicaContext` argument lends the agent the shard, the output

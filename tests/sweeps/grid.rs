@@ -2,7 +2,9 @@
 //! sizes, value sizes and both modes. Simulated results are exact, so `tests/fixtures/grid-VERSION.csv` records them.
 //!
 //! A cell's time is the median over the writes of five seeds. It leaves out each writer's first two values, during
-//! which the writer measures its links. `QUORUMOR_TEST_CELLS=A,B` runs only the cells whose name contains A or B.
+//! which the writer measures its links. A *burst* has two writes per node at once, and its time is that of the last.
+//!
+//! `QUORUMOR_TEST_CELLS=A,B` runs only the cells whose name contains A or B.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,10 +14,11 @@ use std::{env, fs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-const RELEASES: [&str; 2] = ["0.8.0", "0.9.0"];
+const RELEASES: [&str; 3] = ["0.8.0", "0.9.0", "0.10.0"];
 const VALUE_BYTES: [usize; 4] = [100, 20_000, 200_000, 1_000_000];
 const SEEDS: usize = 5;
 const WARM_UP_VALUES: usize = 2;
+const BURST_RATE: f64 = 100_000.0;
 
 /// A cell fails if it is slower than the faster release by both of these, or exceeds that release's bytes by the factor.
 const FACTOR_MAX: f64 = 1.1;
@@ -40,13 +43,23 @@ struct Network {
     mbit: f64,
     /// Whether the writes come so fast that only stripes keep up.
     is_busy: bool,
+    /// Whether all writes come at once.
+    is_burst: bool,
     /// Whether only the writes of node 0 are timed.
     times_first_node: bool,
 }
 
 impl Network {
     const fn built_in(name: &'static str, sizes: &'static [usize], mbit: f64) -> Self {
-        Self { name, profile: None, sizes, mbit, is_busy: false, times_first_node: false }
+        Self {
+            name,
+            profile: None,
+            sizes,
+            mbit,
+            is_busy: false,
+            is_burst: false,
+            times_first_node: false,
+        }
     }
 
     const fn custom(
@@ -56,6 +69,10 @@ impl Network {
         keys: &'static str,
     ) -> Self {
         Self { profile: Some(keys), ..Self::built_in(name, sizes, mbit) }
+    }
+
+    const fn in_bursts(self) -> Self {
+        Self { is_burst: true, ..self }
     }
 
     const fn timing_first_node(self) -> Self {
@@ -83,6 +100,8 @@ const NETWORKS: &[Network] = &[
         ..Network::custom("busy", &[5], 20.0, "port = '20 Mbit/s'\ndefault.latency = '250us'")
     },
     Network::custom("rtt-20ms", &[3], 50.0, "port = '50 Mbit/s'\ndefault.latency = '10ms'"),
+    Network::built_in("lan", &[5, 12], 1_000.0).in_bursts(),
+    Network::built_in("narrow", &[5], 20.0).in_bursts(),
 ];
 
 struct Cell {
@@ -129,7 +148,11 @@ impl Cell {
     }
 
     fn name(&self) -> String {
-        format!("{} {} nodes {} B {}", self.network.name, self.nodes, self.value_bytes, self.mode)
+        let Self { network: Network { name, is_burst, .. }, nodes, value_bytes, mode } = self;
+        format!(
+            "{name} {nodes} nodes {value_bytes} B {mode}{}",
+            if *is_burst { " burst" } else { "" }
+        )
     }
 
     fn is_known_miss(&self) -> bool {
@@ -159,8 +182,11 @@ impl Cell {
         });
         let (copies, rate_max) = if network.is_busy { (1, 10.0) } else { (nodes, 3.0) };
         let copies_seconds = (8 * value_bytes * copies) as f64 / (network.mbit * 1e6);
-        let rate = (0.8 / copies_seconds).min(rate_max);
-        let writes = (4 * nodes).max(30);
+        let (rate, writes) = if network.is_burst {
+            (BURST_RATE, 2 * nodes)
+        } else {
+            ((0.8 / copies_seconds).min(rate_max), (4 * nodes).max(30))
+        };
         let flags = format!(
             "compare --simulate --profiles {profile} --nodes {nodes} --consistency {mode} --values {value_bytes} \
              --strategies eager+push-pull --writes {writes} --rate {rate:.3} --even --runs {SEEDS} --deadline 60s \
@@ -185,6 +211,13 @@ impl Cell {
 
     /// Returns the times of the writes that count.
     fn times(&self, writes: Vec<Write>) -> Vec<f64> {
+        if self.network.is_burst {
+            let of_run = |run| writes.iter().filter(move |it| it.run == run);
+            let last = |run| {
+                of_run(run).map(|it| it.to_all_ms.unwrap_or(f64::INFINITY)).fold(0.0, f64::max)
+            };
+            return (0..SEEDS).map(last).collect();
+        }
         let mut counts = BTreeMap::new();
         let mut times = Vec::new();
         for Write { run, node, to_all_ms } in writes {

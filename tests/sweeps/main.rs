@@ -1,5 +1,6 @@
 //! The protocol in virtual time, over many seeds. These tests need an optimised build, but no result depends on timing.
 
+mod backlog;
 mod batching;
 mod detection;
 mod failover;

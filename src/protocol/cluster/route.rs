@@ -689,10 +689,14 @@ impl<T> Route<T> {
             else {
                 return false;
             };
-            let round_trips =
-                self.replicas.iter().filter_map(|node| self.transfers.round_trip(*node));
-            let slow_link_allowance =
-                ROUND_TRIPS_MAX * slack::of(round_trips.max().unwrap_or_default());
+            // The node's own replica has no link, and so a round trip of zero.
+            let round_trip = |node: NodeId| self.transfers.round_trip(node).unwrap_or_default();
+            let needed_round_trip = slack::needed_round_trip(
+                self.replicas.iter().copied().map(round_trip),
+                self.replicas.len() / 2 + 1,
+                pending.target.map(|(to, _)| round_trip(to)),
+            );
+            let slow_link_allowance = ROUND_TRIPS_MAX * slack::of(needed_round_trip);
             let mut unanswered_calls = pending
                 .calls
                 .iter()

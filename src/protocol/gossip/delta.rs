@@ -48,6 +48,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use super::pacing::Pacing;
 use crate::protocol::model::cell::{CellWrite, Content, WRITE_OVERHEAD_BYTES, Write};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
@@ -151,6 +152,7 @@ pub(crate) struct Exchanges {
     pub(crate) incoming: Vec<(NodeId, Incoming)>,
     /// The digests that this node has sent. The peer may answer each with one delta.
     sent_digests: VecDeque<(NodeId, RoundId, DigestHash)>,
+    pub(super) pacing: Pacing,
     /// The peers to request a delta from once the incoming multi-chunk delta ends.
     postponed: BTreeSet<NodeId>,
     /// Whether all peers are postponed, because the log or a large transfer is already bringing the missing writes.
@@ -305,9 +307,10 @@ impl Exchanges {
         in_flight.max_by_key(|progress| progress.expected.cells)
     }
 
-    /// Forgets the digests sent to `peer`, and its deferred vector.
+    /// Forgets the digests sent to `peer`, its offer and its deferred vector.
     pub(crate) fn forget(&mut self, peer: NodeId) {
         self.sent_digests.retain(|(recipient, ..)| *recipient != peer);
+        self.pacing.forget(peer);
         self.deferred.remove(&peer);
     }
 

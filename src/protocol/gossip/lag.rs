@@ -116,6 +116,11 @@ impl Lag {
         ahead.map(|(peer, _)| *peer)
     }
 
+    /// Returns the dots of a peer's target that `ours` lacks, if there are any.
+    pub(super) fn missing_from(&self, peer: NodeId, ours: &VersionVector) -> Option<VersionVector> {
+        Some(self.targets.get(&peer).filter(|target| !ours.covers(target))?.without(ours))
+    }
+
     /// Drops a peer's target and ends its catch-up, because the peer can no longer supply those dots.
     pub(crate) fn forget(&mut self, peer: NodeId) {
         self.targets.remove(&peer);

@@ -98,6 +98,9 @@ impl Gossip {
         if accepts_writes && !was_accepting && state.store().tombstones() > 0 {
             link.vector_at_open.clone_from(their_vector);
         }
+        if has_changed {
+            link.handshake_at = Some(state.now());
+        }
         if has_changed || has_peer_folded {
             self.pushes.invalidate_route();
             self.exchanges.drop_directions(peer, !accepts_writes || has_peer_folded, !sends_writes);
@@ -170,6 +173,9 @@ impl Gossip {
         }
         // Without a roster, peers need no handshake.
         let is_open_at_once = !state.config().roster;
+        if let Some(link) = self.peers.live_mut(peer) {
+            link.remember_round_trip(now);
+        }
         let is_new = self.peers.add_or_update(peer, round_trip, is_open_at_once);
         self.peers.last_link_up_at = self.peers.last_link_up_at.max(is_new.then_some(now));
         self.peers.update_slack(now);

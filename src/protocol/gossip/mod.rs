@@ -8,6 +8,7 @@
 //! - `overlay`: other ways to spread writes, for experiments.
 //! - `schedule`: when a round starts, and with which peer.
 //! - `round`, `delta`: digests and the deltas that answer them. An *exchange* is the transfer of one delta.
+//! - `pacing`: offers a large delta before sending it, so that a round does not repeat what is already on its way.
 //! - `source`: switching to a faster peer when fetching all data (a *full sync*) from the first one is slow.
 //! - `repair`: a full comparison when vectors are equal but cells differ.
 //! - `queries`: queries about whether a peer holds a write.
@@ -17,6 +18,7 @@ pub mod delta;
 mod lag;
 mod link;
 pub(crate) mod overlay;
+mod pacing;
 mod peers;
 mod push;
 pub(crate) mod queries;
@@ -31,6 +33,7 @@ pub(crate) use schedule::Partner;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Dot;
@@ -73,12 +76,17 @@ impl Gossip {
         &self.peers
     }
 
+    /// Sets the longest round trip among the links that clients' requests need.
+    pub(crate) fn update_request_slack(&mut self, now: Time, round_trip: Duration) {
+        self.peers.request_slack.update(now, round_trip);
+    }
+
     pub(crate) fn is_quarantined(&self, peer: NodeId) -> bool {
         self.quarantined.contains(&peer)
     }
 
-    /// Returns the next time at which a delta times out, a push is due, a round begins or a full sync's speed is
-    /// checked. Slow links extend a delta's timeout by `exchange_slack`.
+    /// Returns the next time at which a delta times out, a push or a request is due, a round begins or a full
+    /// sync's speed is checked. Slow links extend a delta's timeout by `exchange_slack`.
     pub(crate) fn deadline(&self, now: Time) -> Option<Time> {
         let delta_deadline =
             self.exchanges.deadline().map(|deadline| deadline + self.exchange_slack(now));
@@ -86,6 +94,7 @@ impl Gossip {
             delta_deadline,
             self.pushes.deadline(),
             self.next_round_at,
+            self.exchanges.pacing.check_at,
             self.sync_monitor.as_ref().map(|it| it.check_at),
         ]
         .into_iter()
@@ -102,7 +111,7 @@ impl Gossip {
     /// Takes the pushes out of `output` and delays them, if other pushes were sent very recently. Several writes then
     /// travel in one message.
     pub(crate) fn hold_back_pushes(&mut self, now: Time, output: &mut Output) {
-        self.pushes.hold_back(now, output);
+        self.pushes.hold_back(now, &self.peers, output);
     }
 
     /// Runs the timers of pushes. A node that relays writes for others collects them for a short time, and sends them

@@ -37,6 +37,12 @@ use crate::protocol::wire::switch::Start;
 /// If a hop is shorter than this, a hub does not batch, because its timer would take longer than the hop.
 const RELAY_WINDOW_MIN: Duration = Duration::from_millis(1);
 
+/// A link with a longer round trip than this is *slow*: a pause between pushes adds little to a write's time there.
+const FAST_ROUND_TRIP_MAX: Duration = Duration::from_millis(1);
+
+/// How long after a round trip has risen the rise is still put down to a queue.
+const BASE_ROUND_TRIP_LIFETIME: Duration = Duration::from_secs(30);
+
 /// The longest default relay window. Trading more latency for fewer messages needs an explicit setting.
 const RELAY_WINDOW_MAX: Duration = Duration::from_millis(100);
 
@@ -52,6 +58,8 @@ pub(crate) struct Peer {
     /// Whether this node has had a round with the peer.
     has_had_round: bool,
     pub(crate) round_trip: Duration,
+    /// A shorter round trip that the link had before, and until when it counts; see `Peer::base_round_trip`.
+    earlier_round_trip: (Duration, Time),
     /// Whether this node accepts writes from the peer, and whether it sends writes to the peer.
     pub(crate) accepts_writes: bool,
     pub(crate) sends_writes: bool,
@@ -67,6 +75,8 @@ pub(crate) struct Peer {
     /// What this node's last handshake told the peer: the peer's origin, the `clearance` for that origin, and whether
     /// this node was waiting for a full copy. If any of them changes, a new handshake is due.
     pub(crate) sent_clearance: Option<(Origin, Clearance, bool)>,
+    /// When a handshake last opened the link in either direction.
+    pub(crate) handshake_at: Option<Time>,
     /// When this node last requested a handshake from the peer.
     pub(crate) handshake_requested_at: Option<Time>,
     /// The number of handshake requests since the link last carried writes in both directions.
@@ -110,8 +120,10 @@ pub(crate) struct Peers {
     /// index.
     permutation: Vec<NodeId>,
     group_index: Option<usize>,
-    /// The extra time that timeouts get on slow links.
+    /// The extra time for work that may wait for any peer.
     pub(crate) slack: Slack,
+    /// The extra time for clients' requests in strong mode, which wait only for some voters.
+    pub(crate) request_slack: Slack,
     /// When the newest link came up.
     pub(crate) last_link_up_at: Option<Time>,
 }
@@ -124,6 +136,8 @@ pub(crate) struct Leg {
     pub(crate) relay: Option<Span>,
     /// Whether the message waits for the relay window. That is so when a hub sends it to the nodes of its own span.
     pub(crate) is_batched: bool,
+    /// The receivers on fast links and those on slow links, if `to` has both kinds. They get separate messages.
+    pub(crate) by_speed: Option<[Arc<[NodeId]>; 2]>,
 }
 
 impl Peer {
@@ -132,6 +146,7 @@ impl Peer {
         Self {
             has_had_round: false,
             round_trip,
+            earlier_round_trip: (round_trip, Time::START),
             accepts_writes: skips_handshake,
             sends_writes: skips_handshake,
             knows_us_as: None,
@@ -139,6 +154,7 @@ impl Peer {
             withholds_data: false,
             clearance: Clearance::Unknown,
             sent_clearance: None,
+            handshake_at: None,
             handshake_requested_at: None,
             handshake_request_count: 0,
             counter_tie_count: 0,
@@ -149,6 +165,19 @@ impl Peer {
             reported_hash: None,
             last_lag: None,
             shared_dot_count: 0,
+        }
+    }
+
+    /// Returns the shortest recent round trip. A queue that lasts for seconds raises `round_trip`, but not this.
+    pub(super) fn base_round_trip(&self, now: Time) -> Duration {
+        let (earlier, until) = self.earlier_round_trip;
+        if now < until { earlier.min(self.round_trip) } else { self.round_trip }
+    }
+
+    /// Keeps the present round trip in `base_round_trip` for a while. Call it before the round trip changes.
+    pub(super) fn remember_round_trip(&mut self, now: Time) {
+        if self.round_trip <= self.base_round_trip(now) {
+            self.earlier_round_trip = (self.round_trip, now + BASE_ROUND_TRIP_LIFETIME);
         }
     }
 }
@@ -200,6 +229,11 @@ impl Peers {
     /// Returns the longest round trip to a live peer, or zero.
     pub(crate) fn slowest_round_trip(&self) -> Duration {
         self.round_trip_counts.keys().next_back().copied().unwrap_or_default()
+    }
+
+    /// Whether the link to `peer` is slow; see [`FAST_ROUND_TRIP_MAX`].
+    pub(super) fn is_slow(&self, peer: NodeId) -> bool {
+        self.live(peer).is_some_and(|it| it.round_trip > FAST_ROUND_TRIP_MAX)
     }
 
     /// Updates the slack that is added to timeouts, from the slowest live peer's round trip.
@@ -383,7 +417,7 @@ impl Peers {
                 });
             } else {
                 let relay = rest.last().map(|last| Span { first: rest[0], last: *last });
-                legs.push(Leg { to: [hub].into(), relay, is_batched: false });
+                legs.push(Leg { to: [hub].into(), relay, is_batched: false, by_speed: None });
             }
         }
         legs
@@ -396,7 +430,14 @@ impl Leg {
         if to.is_empty() {
             return Vec::new();
         }
-        vec![Self { to: to.into(), relay: None, is_batched }]
+        vec![Self { to: to.into(), relay: None, is_batched, by_speed: None }]
+    }
+
+    /// Sets `by_speed`.
+    pub(super) fn split_by_speed(self, peers: &Peers) -> Self {
+        let (slow, fast): (Vec<_>, Vec<_>) = self.to.iter().partition(|it| peers.is_slow(**it));
+        let is_mixed = !slow.is_empty() && !fast.is_empty();
+        Self { by_speed: is_mixed.then(|| [fast.into(), slow.into()]), ..self }
     }
 }
 

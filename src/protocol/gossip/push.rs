@@ -11,7 +11,10 @@
 //! Every message costs processor time, so a shard limits the rate of its pushes. Each push starts a short *pause*. A
 //! write that comes during the pause is *held back*, and is sent together with the other writes of that pause. They
 //! leave when the pause ends, when 256 KiB are waiting, or when the shard sends a message of another kind. A write
-//! after a quiet time is never held back. On fast links the pause applies only while the writing thread is busy.
+//! after a quiet time is never held back.
+//!
+//! Fast and slow links have a pause each, so that one laptop does not delay the wired peers. The pause of slow links
+//! always applies. That of fast links applies only while the caller expects more input.
 //!
 //! The push of a large value may wait in the queue of a slow link, and a client may overwrite the value meanwhile. A
 //! periodic check *withdraws* such pushes: it removes them from the queue.
@@ -39,8 +42,6 @@ const RELAY_BATCH_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 /// The length of the pause after a push, per receiver. Even a tiny message costs its sender and receiver 80 to 200 µs
 /// of processor time together.
 const PAUSE_PER_PEER: Duration = Duration::from_micros(250);
-/// On links with a longer round trip than this, a pause adds little to a write's time, and so always applies.
-const FAST_ROUND_TRIP_MAX: Duration = Duration::from_millis(1);
 
 /// More receivers than this do not lengthen the pause.
 const PAUSE_PEERS_MAX: usize = 16;
@@ -65,6 +66,43 @@ struct WithdrawalCheck {
     last_large_push_at: Time,
 }
 
+/// The pause of the fast or of the slow links.
+#[derive(Debug, Default)]
+struct Pause {
+    /// When the pause ends.
+    until: Time,
+    /// The pushes that wait for that, because they followed the previous ones too soon.
+    held_back: Vec<Send>,
+}
+
+impl Pause {
+    /// Holds back those of `sends` that it `applies_to`, if they `may_wait` and the pause has not ended. Otherwise
+    /// leaves them to be sent, and starts the next pause.
+    fn apply(
+        &mut self,
+        now: Time,
+        may_wait: bool,
+        applies_to: impl Fn(&Send) -> bool,
+        sends: &mut Vec<Send>,
+    ) {
+        if may_wait && now < self.until {
+            return self.held_back.extend(sends.extract_if(.., |it| applies_to(it)));
+        }
+        let receiver_count: usize =
+            sends.iter().filter(|it| applies_to(it)).map(|it| it.to.len()).sum();
+        if receiver_count > 0 {
+            let length = PAUSE_PER_PEER * receiver_count.min(PAUSE_PEERS_MAX) as u32;
+            // The new pause counts from the end of the previous one, not from now. So after a quiet time the new pause
+            // is over already, and a second push may follow this one at once. Only the third has to wait.
+            self.until = (self.until.min(now) + length).max(now);
+        }
+    }
+
+    fn due_at(&self) -> Option<Time> {
+        (!self.held_back.is_empty()).then_some(self.until)
+    }
+}
+
 /// The routing of this node's pushes, and the writes that wait to be pushed or relayed.
 #[derive(Debug, Default)]
 pub(crate) struct Pushes {
@@ -75,10 +113,10 @@ pub(crate) struct Pushes {
     relay_batch: Vec<(Leg, Write)>,
     relay_batch_bytes: usize,
     relay_deadline: Option<Time>,
-    /// Pushes that are held back because they followed the previous ones too soon.
-    held_back: Vec<Send>,
-    /// When the current pause ends.
-    pause_until: Time,
+    fast_links: Pause,
+    slow_links: Pause,
+    /// Whether the caller expects no more input, so that the next output holds nothing back from fast links.
+    has_input_stopped: bool,
     /// Set while large pushes may be queued.
     withdrawal_check: Option<WithdrawalCheck>,
     /// Whether the writes of the log and the roster are pushed even if [`Config::eager`] is off. That setting then
@@ -93,10 +131,13 @@ impl Pushes {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let held_back_timeout =
-            (!self.held_back.is_empty()).then(|| self.pause_until + HELD_BACK_TIMEOUT);
+        let held_back_timeout = self.due_at().map(|at| at + HELD_BACK_TIMEOUT);
         let check_at = self.withdrawal_check.map(|check| check.due_at);
         self.relay_deadline.into_iter().chain(held_back_timeout).chain(check_at).min()
+    }
+
+    fn due_at(&self) -> Option<Time> {
+        self.fast_links.due_at().into_iter().chain(self.slow_links.due_at()).min()
     }
 
     /// Withdraws overwritten pushes if a check is due, and schedules another check while pushes may still be queued.
@@ -114,33 +155,34 @@ impl Pushes {
     /// Moves held-back pushes into `output`, so that later writes can be batched with them.
     #[inline]
     pub(crate) fn restore_held_back(&mut self, output: &mut Output) {
-        if !self.held_back.is_empty() {
-            output.send.splice(..0, self.held_back.drain(..));
+        for Pause { held_back, .. } in [&mut self.slow_links, &mut self.fast_links] {
+            if !held_back.is_empty() {
+                output.send.splice(..0, held_back.drain(..));
+            }
         }
     }
 
-    /// Holds back the messages in `output` if they are all pushes and the pause has not ended. Otherwise leaves them to
-    /// be sent, and starts the next pause if any is a push. Also schedules the withdrawal check for a large push. Call
-    /// it last, before the output is processed.
-    pub(crate) fn hold_back(&mut self, now: Time, output: &mut Output) {
+    /// Holds back the pushes in `output` whose pause has not ended, unless it has a message of another kind. Also
+    /// schedules the withdrawal check for a large push. Call it last, before the output is processed.
+    pub(crate) fn hold_back(&mut self, now: Time, peers: &Peers, output: &mut Output) {
         self.restore_held_back(output);
+        // With `comes_back`, the shard's caller promises to call `Shard::finish` again when the pause ends. Without
+        // that promise nothing is held back.
+        let comes_back = std::mem::take(&mut output.comes_back);
+        let has_input_stopped = std::mem::take(&mut self.has_input_stopped);
+        if output.send.is_empty() {
+            return;
+        }
         let is_push = |send: &Send| {
             send.lane == Lane::Push && matches!(send.envelope.message, Message::Push { .. })
         };
+        let is_slow = |send: &Send| send.to.iter().all(|peer| peers.is_slow(*peer));
         let bytes: usize = output.send.iter().map(Send::bytes).sum();
-        // With `comes_back`, the shard's caller promises to call `Shard::finish` again when the pause ends. Without
-        // that promise nothing is held back.
-        let may_wait = std::mem::take(&mut output.comes_back) && now < self.pause_until;
-        if may_wait && bytes < HELD_BACK_BYTES_MAX && output.send.iter().all(is_push) {
-            self.held_back.append(&mut output.send);
-        } else if output.send.iter().any(is_push) {
-            let receiver_count: usize =
-                output.send.iter().filter(|it| is_push(it)).map(|it| it.to.len()).sum();
-            let pause = PAUSE_PER_PEER * receiver_count.min(PAUSE_PEERS_MAX) as u32;
-            // The new pause counts from the end of the previous one, not from now. So after a quiet time the new pause
-            // is over already, and a second push may follow this one at once. Only the third has to wait.
-            self.pause_until = (self.pause_until.min(now) + pause).max(now);
-        }
+        let may_wait = comes_back && bytes < HELD_BACK_BYTES_MAX && output.send.iter().all(is_push);
+        let sends = &mut output.send;
+        self.slow_links.apply(now, may_wait, |it| is_push(it) && is_slow(it), sends);
+        let may_wait = may_wait && !has_input_stopped;
+        self.fast_links.apply(now, may_wait, |it| is_push(it) && !is_slow(it), sends);
         if bytes >= VALUE_BYTES_MIN && output.send.iter().any(pushes_large_value) {
             let first_check = WithdrawalCheck {
                 due_at: now + WITHDRAWAL_CHECK_INTERVAL,
@@ -198,19 +240,26 @@ impl Gossip {
         let route = self.pushes.route.get_or_insert_with(|| {
             let window = config.relay_window.unwrap_or_else(|| self.peers.relay_window());
             let legs = self.overlay.push_targets(config.node, &self.peers);
-            (legs.unwrap_or_else(|| self.peers.legs(config.node, config.fanout)).into(), window)
+            let legs = legs.unwrap_or_else(|| self.peers.legs(config.node, config.fanout));
+            (legs.into_iter().map(|leg| leg.split_by_speed(&self.peers)).collect(), window)
         });
         route.clone()
     }
 
-    /// Whether the shard's caller should allow pushes to be held back: while it `is_busy`, or if a link is slow.
-    pub(crate) fn should_gather_pushes(&self, is_busy: bool) -> bool {
-        is_busy || self.peers.slowest_round_trip() > FAST_ROUND_TRIP_MAX
+    /// Lets `output` hold back its pushes to slow links, and those to fast links too if the caller `expects_input`. The
+    /// caller must complete an output again when they are due, and as soon as its input stops.
+    pub(crate) fn allow_held_pushes(&mut self, expects_input: bool, output: &mut Output) {
+        (output.comes_back, self.pushes.has_input_stopped) = (true, !expects_input);
+    }
+
+    /// Whether pushes to fast links are held back.
+    pub(crate) fn holds_fast_pushes(&self) -> bool {
+        self.pushes.fast_links.due_at().is_some()
     }
 
     /// Returns when the held-back pushes are due, if there are any.
     pub(crate) fn pushes_due_at(&self) -> Option<Time> {
-        (!self.pushes.held_back.is_empty()).then_some(self.pushes.pause_until)
+        self.pushes.due_at()
     }
 
     /// Makes this node push its internal writes even if `Config::eager` is off.
@@ -235,7 +284,8 @@ impl Gossip {
         if self.overlay.rumor.is_some() {
             return self.send_rumor(state, write, output);
         }
-        if let Some(bytes) = self.bytes_to_stripe(write) {
+        let bytes_to_stripe = self.bytes_to_stripe(write);
+        if let Some(bytes) = bytes_to_stripe {
             let receivers: Arc<[_]> = self.peers.receivers().collect();
             let striped_count = state.transfers().forwarders(now, &receivers, bytes).len();
             // Compare how many copies of the value this node has to send. With stripes it sends one copy for all
@@ -253,6 +303,9 @@ impl Gossip {
         for leg in legs.iter() {
             if leg.is_batched {
                 self.pushes.add_to_relay_batch(now, window, leg, write, sender, output);
+            } else if let Some(groups) = leg.by_speed.as_ref().filter(|_| bytes_to_stripe.is_none())
+            {
+                groups.iter().for_each(|to| sender.push(to, None, write.clone(), output));
             } else if leg.relay.is_none() {
                 self.push_to(state, &leg.to, write, output);
             } else {
@@ -354,13 +407,18 @@ mod tests {
         shard
     }
 
-    /// Adds a set member. Returns the messages that are sent at once, and when the held-back ones are due.
-    fn add(shard: &mut Shard, time: Time, name: &str) -> (Vec<Send>, Option<Time>) {
-        let mut output = Output::default();
+    /// Adds a set member.
+    fn submit(shard: &mut Shard, time: Time, name: &str, output: &mut Output) {
         let operation = Operation::Sets(Sets::Add("s".into(), vec![name.as_bytes().into()]));
         let moment = Moment { wall: WallTime(1_000), dice: 0 };
         let request = Request::Operate { operation: &operation, moment };
-        shard.handle(time, Input::Request(Token::default(), request), &mut output);
+        shard.handle(time, Input::Request(Token::default(), request), output);
+    }
+
+    /// Adds a set member. Returns the messages that are sent at once, and when the held-back ones are due.
+    fn add(shard: &mut Shard, time: Time, name: &str) -> (Vec<Send>, Option<Time>) {
+        let mut output = Output::default();
+        submit(shard, time, name, &mut output);
         output.comes_back = true;
         shard.finish(time, &mut output);
         (output.send, shard.speaks_at())
@@ -384,18 +442,30 @@ mod tests {
         assert_eq!([add(after(5_000), "a"), add(after(5_010), "a")], [(1, None); 2]);
     }
 
+    /// Node 2 is wired, and node 3 is a laptop.
     #[test]
-    fn pushes_gather_while_the_caller_is_busy_or_any_link_is_slow() {
+    fn once_input_stops_only_a_slow_link_keeps_its_pause() {
         let mut shard = shard(1);
-        let gathers = |shard: &Shard| {
-            [false, true].map(|is_busy| shard.gossip().should_gather_pushes(is_busy))
-        };
-        assert_eq!(gathers(&shard), [false, true]);
         let slow = Input::PeerUp(NodeId(3), Duration::from_millis(4));
         shard.handle(Time::START, slow, &mut Output::default());
-        assert_eq!(gathers(&shard), [true, true]);
-        shard.handle(Time::START, Input::PeerDown(NodeId(3)), &mut Output::default());
-        assert_eq!(gathers(&shard), [false, true]);
+        // Returns the receivers and the number of writes of each push.
+        let mut finish = |micros, expects_input, name: Option<&str>| {
+            let mut output = Output::default();
+            name.inspect(|name| submit(&mut shard, after(micros), name, &mut output));
+            shard.allow_held_pushes(expects_input, &mut output);
+            shard.finish(after(micros), &mut output);
+            Vec::from_iter(output.send.iter().map(|send| match &send.envelope.message {
+                Message::Push { writes, .. } => (send.to[0].0, writes.len()),
+                other => panic!("{other:?}"),
+            }))
+        };
+        for name in ["a", "b"] {
+            assert_eq!(finish(0, true, Some(name)), [(2, 1), (3, 1)]);
+        }
+        assert_eq!([finish(10, true, Some("c")), finish(20, true, Some("d"))], [[]; 2]);
+        assert_eq!(finish(40, false, None), [(2, 2)]);
+        assert_eq!(finish(60, false, Some("e")), [(2, 1)]);
+        assert_eq!(finish(250, false, None), [(3, 3)]);
     }
 
     #[test]

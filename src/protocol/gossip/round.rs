@@ -15,6 +15,8 @@
 //! A side that has nothing to send omits its message. Any message can be lost without blocking anything, and the next
 //! round makes up for it.
 //!
+//! A large delta costs two more messages, because it is offered first (`pacing`).
+//!
 //! A message's `Interest` (its `wish` field) gives the directions that its sender asks for: `take` to receive the
 //! writes that it lacks, and `give` to send those that the peer lacks.
 //!
@@ -55,7 +57,7 @@ fn name_and_value_bytes(cell: &CellWrite) -> u64 {
 }
 
 /// A round with one peer.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PeerRound {
     pub(crate) peer: NodeId,
     pub(crate) round: RoundId,
@@ -118,8 +120,11 @@ impl Gossip {
         let round = RoundId(state.rng().u64(..));
         let is_short = state.vector().ranges() <= INLINE_RANGES_MAX;
         let digest = is_short.then(|| self.prepare_digest(state, peer, round));
-        let take = strategy.takes() && self.may_request(state, peer, now);
+        let take = strategy.takes()
+            && self.may_request(state, peer, now)
+            && (!is_short || self.may_pull(state, now, PeerRound { peer, round }));
         let interest = Interest { take, give: strategy.gives() };
+        self.exchanges.pacing.on_sent(now, PeerRound { peer, round }, interest);
         let (hash, fingerprint) = state.summary();
         let open = Message::Open { round, hash, fingerprint, digest, wish: interest };
         self.peers.record_round(peer);
@@ -133,7 +138,7 @@ impl Gossip {
     /// Whether this node may request a delta from `peer` now. It may not while the missing writes may already be
     /// arriving, from the log or in a large delta. The peer is then *postponed*: this node opens a round with it
     /// afterwards.
-    fn may_request(&mut self, state: &Replicated, peer: NodeId, now: Time) -> bool {
+    pub(super) fn may_request(&mut self, state: &Replicated, peer: NodeId, now: Time) -> bool {
         self.exchanges.is_paused |= is_receiving_large_writes(state, now);
         self.exchanges.may_request(peer, now)
     }
@@ -170,7 +175,8 @@ impl Gossip {
                 // The opener's vector was too long to include, so send ours. Reverse the directions: we take if the
                 // opener gives, and give if it takes.
                 let may_request = self.may_request(state, peer, now);
-                let interest = Interest { take: interest.give && may_request, give: interest.take };
+                let take = interest.give && may_request && self.may_pull(state, now, peer_round);
+                let interest = Interest { take, give: interest.take };
                 if interest.take || interest.give {
                     self.send_digest(state, peer, round, interest, output);
                 }
@@ -219,7 +225,7 @@ impl Gossip {
         Digest(vector)
     }
 
-    fn send_digest(
+    pub(super) fn send_digest(
         &mut self,
         state: &Replicated,
         peer: NodeId,
@@ -228,6 +234,10 @@ impl Gossip {
         output: &mut Output,
     ) {
         let digest = self.prepare_digest(state, peer, round);
+        self.exchanges.pacing.on_sent(state.now(), PeerRound { peer, round }, interest);
+        if interest.give {
+            self.exchanges.pacing.on_offered(PeerRound { peer, round });
+        }
         let message = Message::Digest { round, digest, wish: interest };
         state.sender().send(peer, Lane::Exchange { round, last: true }, message, output);
     }
@@ -252,8 +262,7 @@ impl Gossip {
             self.record_lag(state, now, peer, state.vector().without(&theirs).dots());
         }
         // If the peer offers writes that we lack, it needs our digest to select them.
-        let needs_writes = !state.vector().covers(&theirs) && self.may_request(state, peer, now);
-        let sends_digest = interest.give && needs_writes;
+        let sends_digest = interest.give && self.accepts_offer(state, now, peer_round, &theirs);
         if interest.take && self.send_delta(state, now, peer_round, &theirs, sends_digest, output) {
             return;
         }
@@ -262,7 +271,8 @@ impl Gossip {
         }
     }
 
-    /// Starts sending the cells whose dots are not in `theirs`, with our digest if `sends_digest`.
+    /// Starts sending the cells whose dots are not in `theirs`, with our digest if `sends_digest`. If they are
+    /// many, it may only offer them.
     ///
     /// Returns false, and sends nothing, if there are no such cells, if this node may not send writes to the peer, if
     /// it is already sending a delta for this round, or if too many deltas are in flight.
@@ -270,7 +280,7 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        PeerRound { peer, round }: PeerRound,
+        peer_round @ PeerRound { peer, round }: PeerRound,
         theirs: &VersionVector,
         sends_digest: bool,
         output: &mut Output,
@@ -295,11 +305,30 @@ impl Gossip {
         let Some(chunk) = exchange.next_chunk(state.store(), state.config().delta_bytes_max) else {
             return false;
         };
+        // A peer that asks for everything has decided already.
+        if !wants_full_copy
+            && !theirs.is_empty()
+            && self.must_offer(state, peer_round, &chunk.writes)
+        {
+            self.send_digest(
+                state,
+                peer,
+                round,
+                Interest { take: sends_digest, give: true },
+                output,
+            );
+            return true;
+        }
         let is_last = chunk.captured.is_some();
         if !is_last && !self.exchanges.may_send_multi_chunk(peer, now) {
             return false;
         }
         let digest = sends_digest.then(|| self.prepare_digest(state, peer, round));
+        self.exchanges.pacing.on_sent(
+            now,
+            peer_round,
+            Interest { take: sends_digest, give: false },
+        );
         let message = Message::Delta { round, chunk, digest };
         state.sender().send(peer, Lane::Exchange { round, last: is_last }, message, output);
         if !is_last {
@@ -453,7 +482,10 @@ impl Gossip {
         output: &mut Output,
     ) -> Option<(Captured, CompletedDelta)> {
         let now = state.now();
-        let index = match self.exchanges.track_chunk(peer, round, &chunk, now) {
+        let action = self.exchanges.track_chunk(peer, round, &chunk, now);
+        let is_last = chunk.captured.is_some() || action == ChunkAction::Decline;
+        self.exchanges.pacing.on_chunk(now, PeerRound { peer, round }, is_last);
+        let index = match action {
             ChunkAction::Track(index) => index,
             ChunkAction::Ignore => return None,
             ChunkAction::Decline => {
@@ -531,7 +563,7 @@ impl Gossip {
     }
 
     /// Ends a complete delta: reports it (`Event::Filled`), finishes the repair if the delta was part of one, opens
-    /// rounds with the postponed peers, and closes the stream of `Credit` messages.
+    /// the rounds and requests the offers that have waited for it, and closes the stream of `Credit` messages.
     pub(crate) fn end_delta(
         &mut self,
         state: &mut Replicated,
@@ -547,6 +579,7 @@ impl Gossip {
         if incoming.is_multi_chunk() {
             self.open_postponed_rounds(state, now, output);
         }
+        self.request_offers(state, now, output);
         if has_credit_stream {
             let lane = Lane::Exchange { round, last: true };
             state.sender().send(peer, lane, Message::Credit { round }, output);

@@ -24,7 +24,19 @@ pub(crate) fn of(round_trip: Duration) -> Duration {
     round_trip.min(ROUND_TRIP_MAX).saturating_sub(ROUND_TRIP_COVERED)
 }
 
-/// The slack of a node's slowest link.
+/// Returns the longest round trip that a request needs, given the `round_trips` to the reachable voters, including zero
+/// for the node's own vote. It needs the nearest `majority` of them, and the nodes that it passes `through`.
+pub(crate) fn needed_round_trip(
+    round_trips: impl Iterator<Item = Duration>,
+    majority: usize,
+    through: impl IntoIterator<Item = Duration>,
+) -> Duration {
+    let mut round_trips = Vec::from_iter(round_trips);
+    round_trips.sort_unstable();
+    round_trips.into_iter().take(majority).chain(through).max().unwrap_or_default()
+}
+
+/// The slack of the slowest among some links.
 #[derive(Debug, Default)]
 pub(crate) struct Slack {
     current: Duration,
@@ -56,6 +68,21 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_request_needs_the_nearest_majority_and_its_way_there() {
+        let needed = |voters: &[u32], through: Option<u32>| {
+            needed_round_trip(
+                voters.iter().map(|it| *it * SECOND),
+                2,
+                through.map(|it| it * SECOND),
+            )
+        };
+        assert_eq!(needed(&[9, 0, 1], None), SECOND);
+        assert_eq!(needed(&[9, 0, 1], Some(9)), 9 * SECOND);
+        assert_eq!(needed(&[9, 0], None), 9 * SECOND);
+        assert_eq!(needed(&[], None), Duration::ZERO);
+    }
 
     #[test]
     fn slack_rises_at_once_lingers_and_is_bounded() {

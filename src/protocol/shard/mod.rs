@@ -565,6 +565,7 @@ impl Shard {
             }
             self.run_strong(now, StrongInput::PollSoon, output);
         }
+        self.gossip.request_offers(&self.state, now, output);
         self.gossip.abort_stalled(&mut self.state, now, output);
     }
 
@@ -657,6 +658,11 @@ impl Shard {
     /// Returns when the pushes that are delayed for batching are due. [`Shard::finish`] then sends them.
     pub fn speaks_at(&self) -> Option<Time> {
         self.gossip.pushes_due_at()
+    }
+
+    /// Lets [`Shard::finish`] delay the pushes of `output`; see [`Gossip::allow_held_pushes`].
+    pub(crate) fn allow_held_pushes(&mut self, expects_input: bool, output: &mut Output) {
+        self.gossip.allow_held_pushes(expects_input, output);
     }
 
     /// Returns the progress of the largest incoming delta that has several chunks, if there is one.

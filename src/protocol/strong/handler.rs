@@ -152,12 +152,13 @@ impl InputHandler<'_> {
             In::LinkUp(peer) => {
                 self.requests.terms.link_up(peer);
                 self.control.voters.primary.link_changed();
-                self.log.adapt_timing(self.state, self.gossip.peers(), self.hard_state, self.now);
+                self.adapt_to_round_trips();
             }
             In::LinkDown(peer) => {
                 // The last reading of this peer's wall clock can no longer be trusted.
                 self.log.time.invalidate_reading(self.hard_state, peer);
                 self.control.voters.primary.link_down(peer);
+                self.update_request_slack();
                 self.with_requests(|requests, cx| requests.on_link_down(cx, peer));
                 self.handle(In::PollSoon);
             }

@@ -40,13 +40,13 @@ use crate::protocol::command::operation;
 
 use crate::protocol::command::task::Task;
 use crate::protocol::gossip::Peers;
-use crate::protocol::model::doubt;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 #[cfg(test)]
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::Intervals;
+use crate::protocol::model::{doubt, slack};
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::late::LateBatch;
 use crate::protocol::wire::boundary::Output;
@@ -484,6 +484,23 @@ impl Requests {
         }
     }
 
+    /// Returns the longest round trip among the links that a request needs: those to the nearest majority, to the
+    /// primary, and to the voter that it is forwarded to. Until strong mode serves, it may wait for any member.
+    pub(crate) fn needed_round_trip(&self, cx: &RequestContext<'_>) -> Duration {
+        let (ledger, slowest) = (&cx.hard_state.ledger, cx.peers.slowest_round_trip());
+        let is_serving = cx.hard_state.is_strong_mode() && ledger.phase == Phase::Settled;
+        if !is_serving || slack::of(slowest).is_zero() {
+            return slowest;
+        }
+        let round_trip = |node: NodeId| {
+            let own = (node == cx.state.config().node).then_some(Duration::ZERO);
+            own.or_else(|| Some(cx.peers.live(node)?.round_trip))
+        };
+        let through = cx.log.primary_node(cx.hard_state).into_iter().chain(self.forwarded.target());
+        let voters = ledger.voter_set.values().copied().filter_map(round_trip);
+        slack::needed_round_trip(voters, ledger.majority(), through.filter_map(round_trip))
+    }
+
     /// Fails the requests that have timed out, wherever they wait. It also repeats forwarded requests at other voters,
     /// and tells peers which of theirs still wait here.
     ///
@@ -496,7 +513,7 @@ impl Requests {
     ) {
         let has_quorum = cx.log.has_quorum(cx.state, cx.peers, cx.hard_state);
         // The extra time for slow links.
-        let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
+        let slack = cx.peers.request_slack.times(ROUND_TRIPS_MAX, cx.now);
         let mut refused: Vec<(Requester, Refusal)> = Vec::new();
         let has_clock_wait_timed_out = self
             .awaits_clocks_since

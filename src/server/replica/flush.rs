@@ -5,12 +5,16 @@
 //! The shard may delay its pushes briefly, so that several writes travel in one message. Such pushes are *batched*.
 //! Somebody must then flush again when they are due, at the time that `Shard::speaks_at` returns. The shard therefore
 //! delays pushes only if the caller has promised that second flush, by setting `Output::comes_back`.
+//!
+//! Pushes to fast links are batched only while the flushing thread is busy, and leave as soon as its input stops.
 
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::task::Wake;
 use std::time::{Duration, Instant};
 
 use super::{Guarded, Replica, has_data};
-use crate::net::Lane;
+use crate::net::{Lane, pressure};
 use crate::protocol::message::{Message, Published};
 use crate::protocol::strong::event::{Disk, StrongInput};
 use crate::protocol::time::Time;
@@ -18,6 +22,26 @@ use crate::storage::Position;
 
 /// The delay before due pushes are tried again, if the shard is locked.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
+
+/// The waker that an event loop calls when its input has stopped.
+pub(super) struct InputStopped(pub(super) Weak<Replica>);
+
+impl Wake for InputStopped {
+    fn wake(self: Arc<Self>) {
+        if let Some(replica) = self.0.upgrade().filter(|it| it.deadlines.pushes_due_at().is_some())
+        {
+            replica.send_fast_pushes();
+        }
+    }
+}
+
+impl Guarded {
+    /// Lets the next flush batch its pushes. The caller promises another flush when they are due.
+    #[inline]
+    pub(super) fn allow_held_pushes(&mut self) {
+        self.shard.allow_held_pushes(pressure::is_busy(), &mut self.output);
+    }
+}
 
 impl Replica {
     /// Carries out and empties the output. Returns the position up to which the journal must be durable before clients
@@ -73,6 +97,9 @@ impl Replica {
         // batched pushes.
         let timer_sends_pushes = data_shard.is_some();
         self.deadlines.set(shard.speaks_at(), output.wake.take(), timer_sends_pushes);
+        if shard.gossip().holds_fast_pushes() {
+            pressure::when_input_stops(&self.input_stopped);
+        }
         self.sharing.record_flush(wait_for);
         wait_for
     }
@@ -82,7 +109,7 @@ impl Replica {
         self.lock().send_pushes();
     }
 
-    /// Sends the batched pushes if they are due. Returns when to call again if they are not due yet, or if the shard is
+    /// Sends the batched pushes if they are due. Returns when to call again if some are not due yet, or if the shard is
     /// locked.
     pub(crate) fn flush_pushes_if_due(&self) -> Option<Instant> {
         let due = self.deadlines.pushes_due_at()?;
@@ -91,9 +118,9 @@ impl Replica {
         }
         let Some(guard) = self.try_lock() else { return Some(Instant::now() + RETRY_PAUSE) };
         // `has_unflushed` forces a flush although nothing has changed, and that flush sends the due pushes.
-        let (may_delay_pushes, has_unflushed) = (false, true);
+        let (may_delay_pushes, has_unflushed) = (true, true);
         guard.finish_batch(may_delay_pushes, has_unflushed);
-        None
+        self.host.instant(self.deadlines.pushes_due_at()?)
     }
 
     /// Sends pub/sub messages to the peers. Batched pushes and log decisions are sent first, so that the messages leave

@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 
 use super::sharing::Unflushed;
 use super::{Guarded, Replica};
-use crate::net::{Cork, pressure};
+use crate::net::Cork;
 use crate::protocol::boundary::{Input, Output, Reply, Request};
 use crate::protocol::cell::Key;
 use crate::protocol::shard::Shard;
@@ -284,9 +284,9 @@ impl<'a> ShardGuard<'a> {
         if !std::mem::take(&mut self.needs_flush) {
             return None;
         }
-        // `comes_back` is the promise of another flush when the pushes are due. It allows the shard to delay them.
-        self.guarded.output.comes_back = self.may_delay_pushes
-            && self.shard().gossip().should_gather_pushes(pressure::is_busy());
+        if self.may_delay_pushes {
+            self.guarded.allow_held_pushes();
+        }
         self.replica.flush(&mut self.guarded, self.now)
     }
 }

@@ -33,6 +33,8 @@ enum Work {
     Agent(Event),
     /// Clients' pub/sub messages, to be sent to the peers.
     Publish(Vec<Published>),
+    /// The batched pushes to fast links are to be sent.
+    SendFastPushes,
 }
 
 #[derive(Default)]
@@ -119,6 +121,11 @@ impl Replica {
     /// Sends pub/sub messages to all peers, after the writes that were made before them. Never waits for the lock.
     pub(crate) fn publish(&self, messages: Vec<Published>) {
         self.handle_or_enqueue(Work::Publish(messages));
+    }
+
+    /// Sends the batched pushes to fast links. Never waits for the lock.
+    pub(super) fn send_fast_pushes(&self) {
+        self.handle_or_enqueue(Work::SendFastPushes);
     }
 
     /// Handles an input at once if nothing is ahead of it, the lock is free and this thread is not the event loop.
@@ -219,6 +226,13 @@ impl Replica {
             }
             Work::Shard(input) => input,
             Work::Publish(messages) => return self.send_published(guarded, now, messages),
+            Work::SendFastPushes => {
+                // Whoever has batched pushes to slow links still sends them when they are due.
+                let expects_input = false;
+                guarded.shard.allow_held_pushes(expects_input, &mut guarded.output);
+                self.flush(guarded, now);
+                return;
+            }
             Work::Agent(event) => return self.handle_agent_event(guarded, now, event),
         };
         let is_message = matches!(input, Input::Message(..));

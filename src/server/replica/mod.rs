@@ -32,6 +32,7 @@ pub(crate) mod turns;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::Waker;
 
 use event_listener::Event as Signal;
 
@@ -98,6 +99,8 @@ pub(crate) struct Replica {
     published_usage: Option<Mutex<Usage>>,
     /// When the shard's timers are due.
     deadlines: Deadlines,
+    /// Sends the batched pushes to fast links; see `flush`.
+    input_stopped: Waker,
     /// Writes the log lines about this replica.
     event_log: EventLog,
     /// Samples how long this replica's writes take to reach the peers.
@@ -155,6 +158,7 @@ impl Replica {
             serves_directly: AtomicBool::new(false),
             published_usage: holds_user_keys.then(Mutex::default),
             deadlines: Deadlines::new(),
+            input_stopped: Arc::new(flush::InputStopped(this.clone())).into(),
             event_log: EventLog::new(id, is_data_shard),
             convergence,
             recorder: Recorder::default(),

@@ -8,7 +8,6 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 
 use super::{Guarded, Replica};
-use crate::net::pressure;
 use crate::protocol::cluster::agent::Draft;
 use crate::protocol::cluster::message::{Message, Outgoing};
 use crate::protocol::cluster::replica::{Event, ReplicaAgent, ReplicaContext, ReplicaDisposition};
@@ -75,10 +74,10 @@ impl Replica {
 
     /// Passes the agent a link that went up or down, or a routed message, and flushes the output.
     pub(crate) fn handle_agent_event(&self, guarded: &mut Guarded, now: Time, event: Event) {
-        // For a routed batch, `comes_back` allows the shard to delay its pushes and send them together with later ones.
-        // The replica's timer sends them when they are due.
-        guarded.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)))
-            && guarded.shard.gossip().should_gather_pushes(pressure::is_busy());
+        // The pushes of a routed batch may wait for later ones. The replica's timer sends them when they are due.
+        if matches!(event, Event::Message(_, Message::Batch(_))) {
+            guarded.allow_held_pushes();
+        }
         // Update the measurements of how long writes take to converge.
         match &event {
             Event::LinkDown(peer) => self.convergence.peer_lost(*peer),

@@ -78,6 +78,10 @@ pub struct Conditions {
     pub seed: u64,
     /// `--wire-level`.
     pub level: u8,
+    /// `--interval`.
+    pub interval: Duration,
+    /// Whether writes are pushed at once. Otherwise only rounds spread them.
+    pub is_eager: bool,
     /// The scenario's name, for the result.
     pub(super) name: &'static str,
     profile: Profile,
@@ -125,6 +129,8 @@ impl Conditions {
             seed: 1,
             name: "load",
             level: LEVEL_MAX,
+            interval: Settings::default().interval,
+            is_eager: true,
             profile,
         }
     }
@@ -133,7 +139,8 @@ impl Conditions {
 impl Cluster {
     /// Starts the nodes; [`Cluster::form`] comes next.
     pub fn new(conditions: Conditions) -> Self {
-        let Conditions { nodes, voters, layout, seed, name, level, profile } = conditions;
+        let Conditions { nodes, voters, layout, seed, name, level, interval, is_eager, profile } =
+            conditions;
         // A partitioned cluster also has the control shard.
         let shards = 1 + layout.map_or(0, Layout::shards);
         let (meter, mut trace) = (Meter::new(&profile, nodes, shards), Trace::default());
@@ -142,6 +149,8 @@ impl Cluster {
         trace.step(Time::START, format!("{nodes} nodes, {flags} --wire-level {level}; {links}"));
         let settings = Settings {
             roster: true,
+            interval,
+            eager: is_eager,
             durability: Durability::Always,
             // The cluster starts in eventual mode (`starts: false`) and can switch. `is_judged` would keep it in strong
             // mode, for the linearizability check.
@@ -206,6 +215,11 @@ impl Cluster {
     /// The requests that were sent at `since` or later and have their answer.
     pub fn answered(&self, since: Time) -> Vec<Answered> {
         self.requests.answered().filter(|it| it.asked >= since).collect()
+    }
+
+    /// The bytes that were sent to a node and by it, since the last [`Cluster::settle`].
+    pub fn traffic(&self, node: usize) -> (usize, usize) {
+        (self.meter.bytes_received[node], self.meter.bytes_sent_by[node])
     }
 
     /// Sends a `SET` of a new key from a new client.

@@ -43,7 +43,8 @@ pub(super) struct Meter {
     request_count: usize,
     offered_bytes: usize,
     pub(super) bytes_sent: usize,
-    /// The bytes sent to each node.
+    /// The bytes sent by each node, and to each node.
+    pub(super) bytes_sent_by: Vec<usize>,
     pub(super) bytes_received: Vec<usize>,
     /// When each link, port or medium will have drained its queue.
     free_at: BTreeMap<Bottleneck, Time>,
@@ -73,6 +74,7 @@ impl Meter {
             request_count: 0,
             offered_bytes: 0,
             bytes_sent: 0,
+            bytes_sent_by: vec![0; nodes],
             bytes_received: vec![0; nodes],
             free_at: BTreeMap::new(),
         }
@@ -80,6 +82,7 @@ impl Meter {
 
     pub(super) fn reset(&mut self, now: Time) {
         (self.since, self.request_count, self.offered_bytes, self.bytes_sent) = (now, 0, 0, 0);
+        self.bytes_sent_by.fill(0);
         self.bytes_received.fill(0);
     }
 
@@ -110,6 +113,7 @@ impl Meter {
                 send_time(self.medium_rate, medium_bytes),
             );
             self.bytes_received[to] += bytes;
+            self.bytes_sent_by[from] += bytes;
             self.bytes_sent += bytes;
         }
     }

@@ -42,11 +42,11 @@ def bypass(host: str) -> None:
     run(f"ip route add {host} dev c{host} src 10.77.0.254")
 
 
-def limit(host: str, sent_mbit: int, received_mbit: int = 10_000) -> None:
+def limit(host: str, sent_mbit: int, received_mbit: int = 10_000, burst_kib: int = 32) -> None:
     """Sets the rates of a host's link. Without segmentation offload, every packet's headers count."""
     run(f"ip -n {host} link set eth0 gso_max_segs 1")
     for tc, device, mbit in ((f"tc -n {host}", "eth0", sent_mbit), ("tc", host, received_mbit)):
-        run(f"{tc} qdisc replace dev {device} root tbf rate {mbit}mbit burst {max(32, mbit)}k latency 50ms")
+        run(f"{tc} qdisc replace dev {device} root tbf rate {mbit}mbit burst {max(burst_kib, mbit)}k latency 50ms")
 
 
 def access_point(hosts: list[str], laptops: list[str], mbit: int = 30) -> None:

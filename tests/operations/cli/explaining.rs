@@ -230,12 +230,11 @@ fn a_measured_profile_keeps_its_names_and_gets_no_invented_member() {
     assert!(sizes.iter().all(|nodes| *nodes == 5.0), "{sizes:?}");
 }
 
-/// The writes use a third of the downlink. With rounds every second, they reach all nodes in 33 ms.
+/// The writes use a third of the downlink. By pushes alone, they reach all nodes in 33 ms.
 #[test]
-#[ignore = "known fault: frequent rounds fill a narrow downlink with copies of writes that are still on their way"]
-fn known_fault_frequent_rounds_congest_a_narrow_downlink() {
+fn frequent_rounds_do_not_congest_a_narrow_downlink() {
     let flags =
         "--consistency eventual --strategies eager+push-pull --values 4kb --rate 10 --writes 200";
     let report = compare_on("downlinks.3 = '1 Mbit/s'", &format!("{flags} --interval 100ms"));
-    assert!(column(&report, "/converge_from_issue_ms/p50")[0] < 100.0, "{report}");
+    assert!(column(&report, "/converge_from_issue_ms/p50")[0] < 66.0, "{report}");
 }

@@ -44,7 +44,7 @@ impl SharedEventLoop {
         loop {
             let timeout = event_loop.prepare_to_park();
             *self.event_loop.lock() = Some(event_loop);
-            let polled = pressure::measure(|| poll.poll(&mut events, timeout));
+            let polled = pressure::poll(&mut poll, &mut events, timeout);
             event_loop = self
                 .event_loop
                 .lock()

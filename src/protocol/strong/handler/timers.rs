@@ -79,6 +79,17 @@ impl InputHandler<'_> {
         }
     }
 
+    /// Adapts the log's timers and the requests' deadlines to the current round trips.
+    pub(super) fn adapt_to_round_trips(&mut self) {
+        self.log.adapt_timing(self.state, self.gossip.peers(), self.hard_state, self.now);
+        self.update_request_slack();
+    }
+
+    pub(super) fn update_request_slack(&mut self) {
+        let round_trip = self.with_requests(|requests, cx| requests.needed_round_trip(cx));
+        self.gossip.update_request_slack(self.now, round_trip);
+    }
+
     /// Runs the retries and timeouts of all pending work.
     pub(super) fn poll(&mut self) {
         self.log.cancel_poll();
@@ -86,8 +97,8 @@ impl InputHandler<'_> {
         if self.state.has_injected_bug(InjectedBug::ContinuesWithoutQuorum) {
             self.log.become_sole_voter(self.state, self.gossip.peers(), self.hard_state, self.now);
         }
-        // Adapt the log's timers to the current round trips, and sync the records that were appended without a sync.
-        self.log.adapt_timing(self.state, self.gossip.peers(), self.hard_state, self.now);
+        self.adapt_to_round_trips();
+        // Sync the records that were appended without a sync.
         self.log.request_sync(self.state, self.output);
         self.time_out_requests();
         // If this node can act on its `--consistency` flag now, publish the flag in its roster entry, and request a

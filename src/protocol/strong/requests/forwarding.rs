@@ -291,7 +291,7 @@ impl Requests {
         }
         let is_returned = matches!(outcome, Relayed::Returned(_));
         // On slow links, allow for one more round trip.
-        let avoid_until = cx.now + AVOID_DURATION + cx.peers.slack.times(1, cx.now);
+        let avoid_until = cx.now + AVOID_DURATION + cx.peers.request_slack.times(1, cx.now);
         if is_returned || matches!(outcome, Relayed::Refused(Refusal::Busy | Refusal::NoQuorum)) {
             self.avoided_voters.record_refusal(peer, avoid_until);
         }
@@ -317,7 +317,7 @@ impl Requests {
                 return is_first_return;
             }
         }
-        let timeout = REQUEST_TIMEOUT + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
+        let timeout = REQUEST_TIMEOUT + cx.peers.request_slack.times(ROUND_TRIPS_MAX, cx.now);
         // Keep a returned request to send it again. But if the voters have done nothing but return requests for a whole
         // timeout, give the client an error.
         match outcome {

@@ -449,9 +449,9 @@ impl InFlight {
         cx: &RequestContext<'_>,
         transfer_progress_at: Option<Time>,
     ) -> Vec<ForwardedRequest> {
-        // The extra time for slow links. `slack` is by how much the slowest link's round trip exceeds what the fixed
-        // timeouts allow for, and a request may need `ROUND_TRIPS_MAX` round trips.
-        let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
+        // The extra time for slow links. `slack` is by how much the slowest needed link's round trip exceeds what the
+        // fixed timeouts allow for, and a request may need `ROUND_TRIPS_MAX` round trips.
+        let slack = cx.peers.request_slack.times(ROUND_TRIPS_MAX, cx.now);
         let failed = self.requests.extract_if(.., |number, request| {
             // A read that is pipelined behind a write gets the write's shorter deadline too, because their client waits
             // for all replies of its pipeline.

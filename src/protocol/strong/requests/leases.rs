@@ -108,7 +108,7 @@ impl Requests {
             }
             let deadline = doubt::deadline(arrived_at, applied_at)
                 .unwrap_or(applied_at + REQUEST_TIMEOUT)
-                + cx.peers.slack.times(ROUND_TRIPS_MAX, now);
+                + cx.peers.request_slack.times(ROUND_TRIPS_MAX, now);
             let may_get_more_readings = voters_time.is_none_or(|time| time.expects_more_readings);
             if may_get_more_readings && now < deadline {
                 self.unconfirmed_replies.push_front(reply);

@@ -17,7 +17,7 @@ impl RequestContext<'_> {
     /// Whether a link has come up so recently that more are expected.
     pub(super) fn is_linking(&self) -> bool {
         // On slow links, allow for two more round trips.
-        let linking_time = || LINKING_TIME + self.peers.slack.times(2, self.now);
+        let linking_time = || LINKING_TIME + self.peers.request_slack.times(2, self.now);
         self.peers.last_link_up_at.is_some_and(|at| self.now.since(at) < linking_time())
     }
 

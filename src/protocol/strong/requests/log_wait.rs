@@ -82,7 +82,7 @@ impl LogWait {
     /// Whether a deadline has passed, with its extensions as of the last [`Self::has_timed_out`].
     pub(super) fn has_passed(&self, cx: &RequestContext<'_>, deadline: Time) -> bool {
         // Slow links get extra time, which grows with the round trip.
-        let deadline = deadline + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
+        let deadline = deadline + cx.peers.request_slack.times(ROUND_TRIPS_MAX, cx.now);
         cx.state.transfers().is_overdue(deadline, self.progress_at, cx.now)
     }
 }

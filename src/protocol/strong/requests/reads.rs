@@ -156,7 +156,7 @@ impl Requests {
     pub(crate) fn retry_read_query(&mut self, cx: &mut RequestContext<'_>) {
         let Some(query) = &self.read_query else { return };
         query.marks.values().for_each(|mark| cx.log.record_peer_slots(cx.hard_state, *mark));
-        let retry_interval = QUERY_RETRY_INTERVAL + cx.peers.slack.times(1, cx.now) / 2;
+        let retry_interval = QUERY_RETRY_INTERVAL + cx.peers.request_slack.times(1, cx.now) / 2;
         if cx.now.since(query.sent_at) >= retry_interval {
             self.send_read_query(cx);
         }

@@ -104,7 +104,7 @@ impl Staging {
             self.retry_at <= cx.now && !cx.state.transfers().is_sending(Kind::Stage, cx.now);
         if self.retry_at <= cx.now {
             // On slow links, allow for two more round trips.
-            self.retry_at = cx.now + RETRY_INTERVAL + cx.peers.slack.times(2, cx.now);
+            self.retry_at = cx.now + RETRY_INTERVAL + cx.peers.request_slack.times(2, cx.now);
         }
         let voters = Vec::from_iter(linked_voters(cx.peers, cx.hard_state));
         // Drop the offers that have failed or stalled, so that they are made again below.

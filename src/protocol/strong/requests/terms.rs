@@ -151,7 +151,7 @@ impl Terms {
         }
         let since = self.awaited_since.get_or_insert(cx.now);
         // On slow links, allow for two more round trips.
-        if cx.now.since(*since) >= REQUEST_INTERVAL + cx.peers.slack.times(2, cx.now) {
+        if cx.now.since(*since) >= REQUEST_INTERVAL + cx.peers.request_slack.times(2, cx.now) {
             *since = cx.now;
             let request = CutoffRequest(cutoffs_for_one_entry(self.awaited_by_reads.iter()));
             for node in linked_voters(cx.peers, cx.hard_state) {

@@ -70,6 +70,36 @@ fn the_mode_switches_both_ways_on_slow_links() {
     }
 }
 
+/// One member is 400 ms away: a guest without a vote, or a voter that no majority needs. The answers to a write get
+/// lost, at the primary, a backup or a near guest. redis-py would repeat the write after 5 s.
+#[test]
+fn a_far_member_does_not_delay_the_unknown_of_others() {
+    for is_far_voter in [false, true] {
+        for role in 0..3 {
+            let mut cluster = Cluster::new(5, |config| config.voters = 3);
+            cluster.switch(0, Mode::Strong);
+            cluster.write(0, "key", "before");
+            let (mut voters, guests): (Vec<_>, Vec<_>) =
+                (0..5).partition(|node| cluster.shard(*node).hard_state().voter.is_some());
+            voters.sort_by_key(|node| !cluster.shard(*node).is_primary());
+            let (writer, far) = (
+                [voters[0], voters[1], guests[0]][role],
+                if is_far_voter { voters[2] } else { guests[1] },
+            );
+            for node in (0..5).filter(|node| *node != far) {
+                cluster.handle(node, Input::PeerUp(Cluster::id(far), Duration::from_millis(400)));
+            }
+            cluster.advance(Duration::from_secs(4));
+            cluster.on_strong_messages(move |_, to, _| {
+                if to == writer { TestDelivery::Lost } else { TestDelivery::Arrives }
+            });
+            let token = cluster.submit_set(writer, "key", "in doubt");
+            let reply = reply_within(&mut cluster, token, Duration::from_millis(4_900));
+            assert_eq!(reply, Reply::Refused(Refusal::Unknown), "role {role}, {is_far_voter}");
+        }
+    }
+}
+
 #[test]
 fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);

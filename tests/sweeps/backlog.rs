@@ -1,0 +1,176 @@
+//! Rounds beside a narrow link. One peer receives or sends at 1 Mbit/s, and the writes need up to 70 % of that.
+
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::time::Duration;
+
+use quorumor::protocol::operation::Mode;
+use quorumor::server::Layout;
+use quorumor::sim::load::{Cluster, Conditions};
+
+use crate::scripted::{Broken, MS, SECOND, median, profile};
+
+const SLOW: usize = 3;
+const BYTES_PER_SECOND: f64 = 125_000.0;
+/// About what a push adds to its value.
+const OVERHEAD_BYTES: usize = 90;
+const LOAD_TIME: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    nodes: usize,
+    shards: Option<usize>,
+    /// Whether the slow peer sends slowly, and makes all writes. Otherwise it receives slowly, and makes none.
+    is_uplink: bool,
+    value_bytes: usize,
+    percent: f64,
+    /// How long the slow peer is switched off as the load begins.
+    absence: Duration,
+}
+
+const DOWNLINK: Case = Case {
+    nodes: 5,
+    shards: None,
+    is_uplink: false,
+    value_bytes: 4_000,
+    percent: 70.0,
+    absence: Duration::ZERO,
+};
+
+const CASES: [Case; 9] = [
+    Case { percent: 33.0, ..DOWNLINK },
+    DOWNLINK,
+    Case { nodes: 20, ..DOWNLINK },
+    Case { value_bytes: 500, ..DOWNLINK },
+    Case { value_bytes: 20_000, ..DOWNLINK },
+    Case { shards: Some(4), ..DOWNLINK },
+    Case { is_uplink: true, ..DOWNLINK },
+    Case { is_uplink: true, nodes: 12, ..DOWNLINK },
+    Case { is_uplink: true, shards: Some(4), ..DOWNLINK },
+];
+
+#[derive(Debug)]
+struct Outcome {
+    /// The median time until all nodes have a write.
+    median: Duration,
+    /// All bytes on the narrow link, over those of the pushes that must cross it.
+    copies: f64,
+}
+
+impl Case {
+    fn start(self, interval: Duration, is_eager: bool, seed: u64) -> Result<Cluster, Broken> {
+        let link = if self.is_uplink { "ports" } else { "downlinks" };
+        let text = format!("{link}.{SLOW} = '1 Mbit/s'\ndefault.latency = '250us'");
+        let mut conditions = Conditions::new(self.nodes, profile(&text));
+        conditions.layout = self.shards.map(|it| Layout::new(it, self.nodes).expect("a layout"));
+        (conditions.interval, conditions.is_eager, conditions.seed) = (interval, is_eager, seed);
+        let mut cluster = Cluster::new(conditions);
+        cluster.form(Mode::Eventual)?;
+        Ok(cluster)
+    }
+
+    /// Writes at random times. Fails unless each write arrives within 20 s of the last.
+    fn run(self, interval: Duration, is_eager: bool, seed: u64) -> Result<Outcome, Broken> {
+        let (mut cluster, mut rng) =
+            (self.start(interval, is_eager, seed)?, fastrand::Rng::with_seed(seed));
+        let copies = if self.is_uplink { self.nodes - 1 } else { 1 };
+        let write_bytes = (copies * (self.value_bytes + OVERHEAD_BYTES)) as f64;
+        let count = self.percent / 100.0 * BYTES_PER_SECOND * LOAD_TIME.as_secs_f64() / write_bytes;
+        let mut due = Vec::from_iter((0..count as usize).map(|_| LOAD_TIME.mul_f64(rng.f64())));
+        due.sort_unstable_by(|one, other| other.cmp(one));
+        let (began_at, mut open, mut times) = (cluster.now(), Vec::new(), Vec::new());
+        if !self.absence.is_zero() {
+            cluster.crash(SLOW);
+        }
+        for elapsed in (1..).map(|it| it * MS) {
+            if elapsed == self.absence {
+                cluster.bring_back(SLOW)?;
+            }
+            while due.pop_if(|at| *at <= elapsed).is_some() {
+                let other = (SLOW + rng.usize(1..self.nodes)) % self.nodes;
+                let writer = if self.is_uplink { SLOW } else { other };
+                open.push((cluster.set(writer, self.value_bytes)?, cluster.now()));
+            }
+            cluster.pass(MS)?;
+            let has_arrived =
+                |(key, _): &mut _| elapsed > self.absence && cluster.has_arrived(*key);
+            times.extend(open.extract_if(.., has_arrived).map(|(_, at)| cluster.now().since(at)));
+            if elapsed >= LOAD_TIME && open.is_empty() {
+                break;
+            }
+            let is_in_time = cluster.now().since(began_at) < LOAD_TIME + 20 * SECOND;
+            assert!(
+                is_in_time,
+                "{self:?}, every {interval:?}, seed {seed}: {} writes are missing",
+                open.len()
+            );
+        }
+        let (received, sent) = cluster.traffic(SLOW);
+        let bytes = if self.is_uplink { sent } else { received };
+        let copies = bytes as f64 / (write_bytes * times.len() as f64);
+        let outcome = Outcome { median: median(times), copies };
+        eprintln!("{self:?}, every {interval:?}, pushes: {is_eager}, seed {seed}: {outcome:?}");
+        Ok(outcome)
+    }
+}
+
+/// Returns each interval with each seed.
+fn runs() -> impl Iterator<Item = (Duration, u64)> {
+    let seeds = std::env::var("QUORUMOR_TEST_SEEDS").map_or(2, |it| it.parse().expect("a number"));
+    (1..=seeds).flat_map(|seed| [100 * MS, SECOND].map(|interval| (interval, seed)))
+}
+
+#[test]
+fn rounds_add_little_to_the_pushes() -> Result<(), Broken> {
+    let mut misses = Vec::new();
+    for case in CASES {
+        let mut baselines = BTreeMap::new();
+        for (interval, seed) in runs() {
+            let pushes_alone = match baselines.entry(seed) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => {
+                    new.insert(Case { shards: None, ..case }.run(3_600 * SECOND, true, seed)?)
+                }
+            };
+            let outcome = case.run(interval, true, seed)?;
+            if outcome.median > 2 * pushes_alone.median || outcome.copies > 1.3 {
+                misses.push(format!(
+                    "{case:?}, every {interval:?}, seed {seed}: {outcome:?}, {pushes_alone:?}"
+                ));
+            }
+        }
+    }
+    assert!(misses.is_empty(), "{misses:#?}");
+    Ok(())
+}
+
+#[test]
+fn rounds_alone_repeat_little() -> Result<(), Broken> {
+    let mut misses = Vec::new();
+    for case in CASES.into_iter().filter(|it| it.shards.is_none()) {
+        for (interval, seed) in runs() {
+            let outcome = case.run(interval, false, seed)?;
+            if outcome.copies > 1.5 {
+                misses.push(format!("{case:?}, every {interval:?}, seed {seed}: {outcome:?}"));
+            }
+        }
+    }
+    assert!(misses.is_empty(), "{misses:#?}");
+    Ok(())
+}
+
+/// All peers have the writes that it has missed, and it links with all of them at once.
+#[test]
+fn a_returning_peer_is_not_flooded() -> Result<(), Broken> {
+    let mut misses = Vec::new();
+    for (nodes, absence) in [(5, 2 * SECOND), (20, 2 * SECOND), (5, 8 * SECOND), (20, 8 * SECOND)] {
+        for (interval, seed) in runs() {
+            let case = Case { nodes, absence, percent: 50.0, ..DOWNLINK };
+            let outcome = case.run(interval, true, seed)?;
+            if outcome.copies > 1.5 {
+                misses.push(format!("{case:?}, every {interval:?}, seed {seed}: {outcome:?}"));
+            }
+        }
+    }
+    assert!(misses.is_empty(), "{misses:#?}");
+    Ok(())
+}
