@@ -691,11 +691,13 @@ impl<T> Route<T> {
             };
             // The node's own replica has no link, and so a round trip of zero.
             let round_trip = |node: NodeId| self.transfers.round_trip(node).unwrap_or_default();
-            let needed_round_trip = slack::needed_round_trip(
-                self.replicas.iter().copied().map(round_trip),
-                self.replicas.len() / 2 + 1,
-                pending.target.map(|(to, _)| round_trip(to)),
-            );
+            let needed_round_trip = match pending.target {
+                Some((to, _)) if !self.epoch.is_strong() => round_trip(to),
+                _ => {
+                    let round_trips = self.replicas.iter().copied().map(round_trip);
+                    slack::round_trip_to_nearest(self.replicas.len() / 2 + 1, round_trips)
+                }
+            };
             let slow_link_allowance = ROUND_TRIPS_MAX * slack::of(needed_round_trip);
             let mut unanswered_calls = pending
                 .calls

@@ -24,16 +24,15 @@ pub(crate) fn of(round_trip: Duration) -> Duration {
     round_trip.min(ROUND_TRIP_MAX).saturating_sub(ROUND_TRIP_COVERED)
 }
 
-/// Returns the longest round trip that a request needs, given the `round_trips` to the reachable voters, including zero
-/// for the node's own vote. It needs the nearest `majority` of them, and the nodes that it passes `through`.
-pub(crate) fn needed_round_trip(
+/// Returns the time to hear from the nearest `count` nodes, or from all if there are fewer. A node's round trip to
+/// itself is zero.
+pub(crate) fn round_trip_to_nearest(
+    count: usize,
     round_trips: impl Iterator<Item = Duration>,
-    majority: usize,
-    through: impl IntoIterator<Item = Duration>,
 ) -> Duration {
     let mut round_trips = Vec::from_iter(round_trips);
     round_trips.sort_unstable();
-    round_trips.into_iter().take(majority).chain(through).max().unwrap_or_default()
+    round_trips.into_iter().take(count).max().unwrap_or_default()
 }
 
 /// The slack of the slowest among some links.
@@ -70,18 +69,13 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_request_needs_the_nearest_majority_and_its_way_there() {
-        let needed = |voters: &[u32], through: Option<u32>| {
-            needed_round_trip(
-                voters.iter().map(|it| *it * SECOND),
-                2,
-                through.map(|it| it * SECOND),
-            )
-        };
-        assert_eq!(needed(&[9, 0, 1], None), SECOND);
-        assert_eq!(needed(&[9, 0, 1], Some(9)), 9 * SECOND);
-        assert_eq!(needed(&[9, 0], None), 9 * SECOND);
-        assert_eq!(needed(&[], None), Duration::ZERO);
+    fn a_far_node_counts_only_if_a_majority_needs_it() {
+        let of_two =
+            |seconds: &[u32]| round_trip_to_nearest(2, seconds.iter().map(|it| *it * SECOND));
+        assert_eq!(
+            [of_two(&[9, 0, 1]), of_two(&[9, 0]), of_two(&[3])],
+            [SECOND, 9 * SECOND, 3 * SECOND]
+        );
     }
 
     #[test]

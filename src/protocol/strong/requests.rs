@@ -484,8 +484,8 @@ impl Requests {
         }
     }
 
-    /// Returns the longest round trip among the links that a request needs: those to the nearest majority, to the
-    /// primary, and to the voter that it is forwarded to. Until strong mode serves, it may wait for any member.
+    /// Returns the longest round trip among the links that a request needs: those to the nearest majority and to the
+    /// primary. A far voter that is tried as a last resort does not count. Until strong mode serves, it may wait for any member.
     pub(crate) fn needed_round_trip(&self, cx: &RequestContext<'_>) -> Duration {
         let (ledger, slowest) = (&cx.hard_state.ledger, cx.peers.slowest_round_trip());
         let is_serving = cx.hard_state.is_strong_mode() && ledger.phase == Phase::Settled;
@@ -496,9 +496,9 @@ impl Requests {
             let own = (node == cx.state.config().node).then_some(Duration::ZERO);
             own.or_else(|| Some(cx.peers.live(node)?.round_trip))
         };
-        let through = cx.log.primary_node(cx.hard_state).into_iter().chain(self.forwarded.target());
         let voters = ledger.voter_set.values().copied().filter_map(round_trip);
-        slack::needed_round_trip(voters, ledger.majority(), through.filter_map(round_trip))
+        let to_primary = cx.log.primary_node(cx.hard_state).and_then(round_trip);
+        slack::round_trip_to_nearest(ledger.majority(), voters).max(to_primary.unwrap_or_default())
     }
 
     /// Fails the requests that have timed out, wherever they wait. It also repeats forwarded requests at other voters,

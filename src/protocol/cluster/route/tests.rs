@@ -14,6 +14,7 @@ use crate::protocol::command::operation::{Answer, Expiry, Operation};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::replica_state::Wait;
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
+use crate::protocol::transfer::LinkProperties;
 
 const NOW: Time = Time::START;
 const DONE: Reply = Reply::Executed { answer: Answer::Ok, written: None };
@@ -158,6 +159,29 @@ fn strong_write_is_retried_with_its_ticket_and_stays_in_doubt() {
         harness.out.outcomes,
         [(0, Outcome::answered(Answer::Ok)), (1, Outcome::failed(Refusal::Unknown))]
     );
+}
+
+/// A third replica is 400 ms away, and none answers. redis-py would repeat the write after 5 s.
+#[test]
+fn a_far_replica_does_not_delay_the_unknown_of_a_write() {
+    for epoch in [Epoch(0), Epoch(1)] {
+        let (transfers, replicas) = (Transfers::default(), [A, B, NodeId(3)]);
+        for (peer, millis) in replicas.into_iter().zip([1, 1, 400]) {
+            let round_trip = Duration::from_millis(millis);
+            transfers
+                .link_up(peer, LinkProperties { round_trip, level: LEVEL_28, is_direct: true });
+        }
+        let route = Route { epoch, ..Route::new(NodeId(0), ShardId(3), 7, &transfers) };
+        let mut harness = RouteHarness { route, out: RouteOutput::default() };
+        harness.place(&replicas, &replicas);
+        harness.route.enable_tickets(5, LEVEL_28);
+        harness.route.tick(NOW, &mut harness.out);
+        harness.submit(&[(1, CallKind::Write)]);
+        for millis in (0..=4_600).step_by(50) {
+            harness.route.tick(NOW + Duration::from_millis(millis), &mut harness.out);
+        }
+        assert_eq!(harness.out.outcomes, [(0, Outcome::failed(Refusal::Unknown))], "{epoch:?}");
+    }
 }
 
 /// `A` hands the second write back unexecuted (`TicketUnused`). The route sends it again, without a ticket, but only
