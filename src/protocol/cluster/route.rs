@@ -124,6 +124,8 @@ pub(crate) struct Route<T> {
     /// The reachable serving replicas, the preferred one first, and when that list last changed.
     replicas: Vec<NodeId>,
     replicas_changed_at: Time,
+    /// A majority of the serving replicas, reachable or not.
+    majority: usize,
     /// The replicas whose round trip is clearly longer than the shortest. Other replicas are preferred to them.
     far_replicas: Vec<NodeId>,
     /// The replicas that get no requests for a while, because they have declined or refused a batch or were silent.
@@ -320,6 +322,7 @@ impl<T> Route<T> {
             own_replica: None,
             replicas: Vec::new(),
             replicas_changed_at: Time::START,
+            majority: 1,
             paused_until: BTreeMap::new(),
             unwritable_at: BTreeMap::new(),
             far_replicas: Vec::new(),
@@ -401,6 +404,7 @@ impl<T> Route<T> {
         // or they are lost. In both cases no batch should wait for them.
         self.recent_writes
             .retain(|write| placement.is_some_and(|it| it.role(write.holder).is_some()));
+        self.majority = placement.map_or(0, |it| it.serving().count()) / 2 + 1;
         let serving = placement.into_iter().flat_map(Placement::serving);
         let mut replicas: Vec<_> = serving.filter(|node| *node == me || is_linked(*node)).collect();
         // The node's own replica goes first.
@@ -695,7 +699,7 @@ impl<T> Route<T> {
                 Some((to, _)) if !self.epoch.is_strong() => round_trip(to),
                 _ => {
                     let round_trips = self.replicas.iter().copied().map(round_trip);
-                    slack::round_trip_to_nearest(self.replicas.len() / 2 + 1, round_trips)
+                    slack::round_trip_to_nearest(self.majority, round_trips)
                 }
             };
             let slow_link_allowance = ROUND_TRIPS_MAX * slack::of(needed_round_trip);

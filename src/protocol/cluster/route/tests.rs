@@ -174,9 +174,11 @@ fn a_far_replica_does_not_delay_the_unknown_of_a_write() {
         let route = Route { epoch, ..Route::new(NodeId(0), ShardId(3), 7, &transfers) };
         let mut harness = RouteHarness { route, out: RouteOutput::default() };
         harness.place(&replicas, &replicas);
+        harness.route.is_switching = false;
         harness.route.enable_tickets(5, LEVEL_28);
         harness.route.tick(NOW, &mut harness.out);
         harness.submit(&[(1, CallKind::Write)]);
+        assert_ne!(harness.take_sent().0, NodeId(3));
         for millis in (0..=4_600).step_by(50) {
             harness.route.tick(NOW + Duration::from_millis(millis), &mut harness.out);
         }
