@@ -164,9 +164,9 @@ impl Ledger {
             return true;
         }
         let is_unexpected = dial.is_unexpected;
-        // A repeat never takes the place of a waiting dial of its own or a higher class.
-        let is_next = self.waiting.first().is_none_or(|it| it.is_unexpected && !is_unexpected);
-        let is_admitted = is_next && self.room(if is_unexpected { 2 } else { 4 }, now) > 0;
+        // A repeat never takes the place of a waiting dial.
+        let is_admitted =
+            self.waiting.is_empty() && self.room(if is_unexpected { 2 } else { 4 }, now) > 0;
         self.packets.extend(is_admitted.then_some((now, address)));
         is_admitted
     }
@@ -222,11 +222,24 @@ mod tests {
                 );
                 let expected = ticket(u16::MAX, false, now);
                 assert_eq!(ledger.take_turn(expected, now), Ok(()), "a known peer never waits");
-                assert!((0..7).all(|_| ledger.admits(expected.address, now)));
+                assert!(ledger.admits(expected.address, now));
                 assert!(ledger.refund(expected.address));
             }
             assert!(turns.iter().all(|it| *it > 0), "{count}: {turns:?}");
         }
+    }
+
+    /// Forty linked machines are switched off together, and their dials repeat at every step.
+    #[test]
+    fn repeats_to_expected_addresses_do_not_starve_a_new_one() {
+        let (mut ledger, start) = (Ledger::new(BUFFER_BYTES), Instant::now());
+        let lost = Vec::from_iter((0..40).map(|it| ticket(it, false, start)));
+        assert!(lost.iter().all(|it| ledger.take_turn(*it, start).is_ok()));
+        let gets_turn = (0..70).map(|step| start + step * STEP).any(|now| {
+            lost.iter().chain(&lost).for_each(|it| _ = ledger.admits(it.address, now));
+            ledger.take_turn(ticket(99, true, start), now).is_ok()
+        });
+        assert!(gets_turn);
     }
 
     #[test]
