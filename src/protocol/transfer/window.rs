@@ -138,8 +138,6 @@ impl QueueDelay {
 pub(super) struct Window {
     /// The window's size.
     bytes: usize,
-    /// The size at which the window last met a queue, if it has since nothing was in flight.
-    queued_bytes: Option<usize>,
     /// The acknowledgements that were requested, oldest first.
     marks: VecDeque<Mark>,
     /// The total bytes of `marks`, which count as in flight.
@@ -173,7 +171,6 @@ impl Default for Window {
     fn default() -> Self {
         Self {
             bytes: INITIAL_WINDOW_BYTES,
-            queued_bytes: None,
             marks: VecDeque::new(),
             marked_bytes: 0,
             unmarked_bytes: 0,
@@ -310,14 +307,6 @@ impl Window {
             (3 * self.bytes + target_bytes) / 4
         };
         self.bytes = bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
-        if elapsed > target_ack_time {
-            self.queued_bytes = Some(self.bytes);
-        }
-        // The last link to finish has the node's port to itself, and its window grows. If all links began the next
-        // value with such windows, they would overflow the port's queue.
-        if let Some(bytes) = self.queued_bytes.take_if(|_| self.marks.is_empty()) {
-            self.bytes = self.bytes.min(bytes);
-        }
     }
 
     /// Updates the stripes' bandwidth-delay product, if the mark belongs to a stripe.
