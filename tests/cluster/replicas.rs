@@ -153,3 +153,33 @@ fn without_eager_push_a_stop_and_the_log_wait_for_no_round() {
     let rows = await_exit(0, || command(&fleet.nodes[0], &["get", "s", "--all"]));
     assert_eq!(rows, ["n0 (stream) Lamport N at the log", "n1 (stream) Lamport N at the log"]);
 }
+
+/// The longer round trip makes each offer look as if it had met a queue. But the few pushes cannot have filled one.
+#[test]
+#[cfg(unix)]
+fn a_trickle_of_pushes_does_not_hold_up_rounds_after_the_latency_has_risen() {
+    use std::time::Duration;
+    let mut fleet = Fleet::start(3, &["--allow-faults", "--interval=20ms"]);
+    fleet.await_ready();
+    fleet.nodes[0].end();
+    fleet.nodes[0].start_again(&["--eager=off"]);
+    fleet.await_ready();
+    let (mut writer, mut pusher) = (fleet.nodes[0].client(), fleet.nodes[1].client());
+    let mut trickle = |seconds| {
+        for _ in 0..2 * seconds {
+            pusher.ask(&["SET", "small", "v"]);
+            std::thread::sleep(Duration::from_millis(500));
+        }
+    };
+    trickle(2);
+    run(&fleet.nodes[0], &["link", "set", "--latency=30ms"]);
+    trickle(2);
+    for key in ["a", "b", "c", "d", "e"] {
+        writer.ask(&["SET", key, &"v".repeat(4_000)]);
+    }
+    trickle(4);
+    assert_eq!(
+        fleet.nodes[2].client().ask(&["EXISTS", "a", "b", "c", "d", "e"]),
+        Reply::Integer(5)
+    );
+}

@@ -1,6 +1,7 @@
 //! Rounds beside a narrow link. One peer receives or sends at 1 Mbit/s, and the writes need up to 70 % of that.
 
 use std::collections::btree_map::{BTreeMap, Entry};
+use std::process::Command;
 use std::time::Duration;
 
 use quorumor::protocol::operation::Mode;
@@ -173,4 +174,34 @@ fn a_returning_peer_is_not_flooded() -> Result<(), Broken> {
     }
     assert!(misses.is_empty(), "{misses:#?}");
     Ok(())
+}
+
+/// Runs `compare` with rounds alone, and returns the median time until all nodes have a write.
+fn median_ms_of_rounds(flags: &str) -> f64 {
+    let flags = format!("compare --simulate --consistency eventual --runs 1 --json - {flags}");
+    let program = env!("CARGO_BIN_EXE_quorumor");
+    let output = Command::new(program).args(flags.split(' ')).output().expect("a program");
+    assert!(output.status.success(), "{flags}\n{}", String::from_utf8_lossy(&output.stderr));
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("a report");
+    report["runs"][0]["converge_from_issue_ms"]["p50"].as_f64().expect("a number")
+}
+
+/// The centre of a star takes part in more rounds per round trip than it remembers.
+#[test]
+fn every_round_ends_however_many_are_open() {
+    let flags = "--nodes 25 --profiles glomers --topology star --interval 50ms --values 4kb --rate 50 --writes 100";
+    assert!(median_ms_of_rounds(&format!("--strategies push-pull {flags}")) < 10_000.0);
+}
+
+/// The bounds are 1.1 times the medians of 0.10.0.
+#[test]
+fn offers_do_not_slow_down_rounds_on_far_links() {
+    for (flags, released_ms) in [
+        ("--profiles wan --strategies push-pull", 235.0),
+        ("--profiles glomers --strategies push", 476.0),
+        ("--profiles glomers --strategies pull", 377.0),
+    ] {
+        let median_ms = median_ms_of_rounds(&format!("--nodes 5 --values 4kb {flags}"));
+        assert!(median_ms <= 1.1 * released_ms, "{flags}: {median_ms} ms");
+    }
 }

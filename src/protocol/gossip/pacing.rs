@@ -36,6 +36,8 @@ const SLOW_BYTES_PER_SECOND: f32 = 250e3;
 
 /// Without pushes, a delta repeats only other deltas, and most are needed. So a small one may be this much larger.
 const SMALL_FACTOR_WITHOUT_PUSHES: usize = 4;
+/// Without pushes, a link gets offers only if so many of its round trips fit into the interval.
+const ROUND_TRIPS_PER_INTERVAL_MIN: u32 = 12;
 
 /// The limit of a small delta on any link.
 const SMALL_BYTES_MAX: usize = 32 << 10;
@@ -43,18 +45,21 @@ const SMALL_BYTES_MAX: usize = 32 << 10;
 /// An offer is *late* if it has taken this much longer than 1.25 round trips.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// How long a late offer waits for the next of its pushes. They may take much longer than the offer did, because they
-/// also wait at their senders. Lost writes need not wait for this once any offer is prompt.
-const PUSH_WAIT: Duration = Duration::from_secs(5);
+/// A late offer waits for the next of its pushes, which may take much longer than the offer did, because they also
+/// wait at their senders. But a trickle of pushes fills no queue. So each pushed byte earns this much waiting, up to a
+/// limit. Lost writes need not wait once any offer is prompt.
+const WAIT_PER_PUSHED_BYTE: Duration = Duration::from_micros(500);
+const PUSH_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// How many rounds are remembered in each list. Forgetting one costs a round trip.
+/// How many rounds are remembered in each list. A round that is forgotten goes on without pacing.
 const ROUNDS_MAX: usize = 64;
 
 /// A node's part in the offers of both directions.
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
-    /// The latest rounds in which this node has made an offer.
-    offered_rounds: VecDeque<PeerRound>,
+    /// The latest rounds whose next request may get an offer. A round leaves this list with its offer, so the request
+    /// that follows always gets the delta.
+    undecided_rounds: VecDeque<PeerRound>,
     /// The latest rounds in which it has asked for writes, and when.
     questions: VecDeque<(PeerRound, Time)>,
     /// The peers' offers that are not requested yet.
@@ -63,7 +68,7 @@ pub(super) struct Pacing {
     requests: Vec<Request>,
     /// Whether the last offer was late. A silent request is then probably in the same queue, and not lost.
     is_queueing: bool,
-    /// `PUSH_WAIT` after the last push. A voter, for example, gets none, and so has none to wait for.
+    /// Until when the pushes so far justify a wait. A voter, for example, gets none, and so never waits.
     expects_pushes_until: Time,
     /// When `Gossip::request_offers` is due.
     pub(super) check_at: Option<Time>,
@@ -101,8 +106,9 @@ impl Pacing {
         }
     }
 
-    pub(super) fn on_offered(&mut self, of: PeerRound) {
-        remember(&mut self.offered_rounds, of);
+    /// Records that a round has begun, in which the peer will ask for writes without having timed an offer.
+    pub(super) fn on_opened(&mut self, of: PeerRound) {
+        remember(&mut self.undecided_rounds, of);
     }
 
     /// Records that a chunk of a round's delta has arrived. `is_last` says that no more will come.
@@ -122,14 +128,16 @@ impl Pacing {
         // A request may have been lost, or ignored by a peer that is busy with other deltas.
         let timeout = if self.is_queueing { PATIENCE } else { STALL };
         self.requests.retain(|it| now.since(it.active_at) < timeout);
-        self.requests.retain(|it| !state.vector().covers(&it.dots));
+        // A prompt offer in the round of a request is its answer. Behind a queue, the request keeps others from being sent.
+        let of = PeerRound { peer, round: offer.round };
+        self.requests
+            .retain(|it| (it.of != of || offer.is_late) && !state.vector().covers(&it.dots));
         // Without a queue, a second request costs little, and a slow or silent peer then holds up nothing.
         let overlaps = self.requests.iter().map(|it| it.dots.intersection(&offer.dots).dots());
         let has_room = self.requests.is_empty()
             || !offer.is_late && overlaps.fold(0, u64::saturating_add) <= offer.dots.dots();
         if offer.due_at <= now && has_room && self.requests.len() < ROUNDS_MAX {
             self.offers.remove(&peer);
-            let of = PeerRound { peer, round: offer.round };
             self.requests.push(Request { of, dots: offer.dots, active_at: now });
             return true;
         }
@@ -143,22 +151,37 @@ impl Pacing {
 
 impl Gossip {
     #[inline]
-    pub(crate) fn on_push(&mut self, now: Time) {
-        self.exchanges.pacing.expects_pushes_until = now + PUSH_WAIT;
+    pub(crate) fn on_push(&mut self, now: Time, writes: &[Write]) {
+        let bytes =
+            u32::try_from(writes.iter().map(Write::bytes).sum::<usize>()).unwrap_or(u32::MAX);
+        let until = &mut self.exchanges.pacing.expects_pushes_until;
+        *until = now + (until.since(now) + WAIT_PER_PUSHED_BYTE * bytes).min(PUSH_WAIT_MAX);
     }
 
     /// Whether a delta must be offered first, instead of beginning with these `writes`.
-    pub(super) fn must_offer(&self, state: &Replicated, of: PeerRound, writes: &[Write]) -> bool {
+    pub(super) fn must_offer(
+        &mut self,
+        state: &Replicated,
+        of: PeerRound,
+        writes: &[Write],
+    ) -> bool {
+        let undecided_rounds = &mut self.exchanges.pacing.undecided_rounds;
+        let Some(index) = undecided_rounds.iter().rposition(|it| *it == of) else { return false };
+        undecided_rounds.remove(index);
         let Some(link) = self.peers.live(of.peer) else { return false };
+        let (config, round_trip) = (state.config(), link.base_round_trip(state.now()));
         // The first round on a link follows the handshake.
         let follows_handshake =
             link.handshake_at.is_some_and(|at| state.now().since(at) < STALL + 2 * link.round_trip);
-        if follows_handshake || self.exchanges.pacing.offered_rounds.contains(&of) {
+        // Without pushes every write would wait for the offer's round trip, so that must be short beside the interval.
+        if follows_handshake
+            || !config.eager
+                && link.shortest_round_trip() * ROUND_TRIPS_PER_INTERVAL_MIN > config.interval
+        {
             return false;
         }
-        let bytes = PACKET_BYTES
-            + (SLOW_BYTES_PER_SECOND * link.base_round_trip(state.now()).as_secs_f32()) as usize;
-        let factor = if state.config().eager { 1 } else { SMALL_FACTOR_WITHOUT_PUSHES };
+        let bytes = PACKET_BYTES + (SLOW_BYTES_PER_SECOND * round_trip.as_secs_f32()) as usize;
+        let factor = if config.eager { 1 } else { SMALL_FACTOR_WITHOUT_PUSHES };
         // A large value does not count. Messages only name it, and the peer fetches it once.
         let sizes = writes.iter().flat_map(|it| &it.cells).map(CellWrite::bytes);
         sizes.filter(|it| *it < LARGE_BYTES).sum::<usize>()
@@ -199,9 +222,8 @@ impl Gossip {
             // The peer has opened this round with its digest, so it will offer a large delta again.
             return self.may_pull(state, now, of);
         }
-        let awaits_pushes =
-            is_late && state.config().eager && now < self.exchanges.pacing.expects_pushes_until;
-        let due_at = if awaits_pushes { now + PUSH_WAIT } else { now };
+        let awaits_pushes = is_late && state.config().eager;
+        let due_at = if awaits_pushes { self.exchanges.pacing.expects_pushes_until } else { now };
         let offer = Offer {
             round: of.round,
             dots: theirs.without(state.vector()),
@@ -222,7 +244,7 @@ impl Gossip {
                     continue;
                 }
                 if offer.awaits_pushes && dots.dots() < offer.dots.dots() {
-                    offer.due_at = now + PUSH_WAIT;
+                    offer.due_at = self.exchanges.pacing.expects_pushes_until;
                 }
                 offer.dots = dots;
             }

@@ -125,6 +125,9 @@ impl Gossip {
             && (!is_short || self.may_pull(state, now, PeerRound { peer, round }));
         let interest = Interest { take, give: strategy.gives() };
         self.exchanges.pacing.on_sent(now, PeerRound { peer, round }, interest);
+        if interest.give {
+            self.exchanges.pacing.on_opened(PeerRound { peer, round });
+        }
         let (hash, fingerprint) = state.summary();
         let open = Message::Open { round, hash, fingerprint, digest, wish: interest };
         self.peers.record_round(peer);
@@ -170,7 +173,12 @@ impl Gossip {
             return our_fingerprint != fingerprint;
         }
         match digest {
-            Some(digest) => self.receive_digest(state, now, peer_round, digest, interest, output),
+            Some(digest) => {
+                if interest.take {
+                    self.exchanges.pacing.on_opened(peer_round);
+                }
+                self.receive_digest(state, now, peer_round, digest, interest, output);
+            }
             None => {
                 // The opener's vector was too long to include, so send ours. Reverse the directions: we take if the
                 // opener gives, and give if it takes.
@@ -235,9 +243,6 @@ impl Gossip {
     ) {
         let digest = self.prepare_digest(state, peer, round);
         self.exchanges.pacing.on_sent(state.now(), PeerRound { peer, round }, interest);
-        if interest.give {
-            self.exchanges.pacing.on_offered(PeerRound { peer, round });
-        }
         let message = Message::Digest { round, digest, wish: interest };
         state.sender().send(peer, Lane::Exchange { round, last: true }, message, output);
     }

@@ -336,7 +336,7 @@ impl WritePath<'_> {
         is_strong_mode: bool,
         output: &mut Output,
     ) {
-        self.gossip.on_push(now);
+        self.gossip.on_push(now, &writes);
         // Drop the writes that would leave too many gaps in the vector. Rounds deliver them later.
         self.gossip.drop_fragmenting_writes(self.state, &mut writes);
         // The range of nodes shrinks with every hop, so a write cannot circulate.
