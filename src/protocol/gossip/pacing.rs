@@ -125,6 +125,10 @@ impl Pacing {
 
     /// Returns whether to request an offer now. Otherwise keeps it for `Gossip::request_offers`.
     fn decide(&mut self, state: &Replicated, now: Time, peer: NodeId, offer: Offer) -> bool {
+        // In strong mode the log carries the writes. Rounds only help a node to catch up, while its clients wait.
+        if state.epoch().is_strong() {
+            return true;
+        }
         // A request may have been lost, or ignored by a peer that is busy with other deltas.
         let timeout = if self.is_queueing { PATIENCE } else { STALL };
         self.requests.retain(|it| now.since(it.active_at) < timeout);
@@ -175,6 +179,7 @@ impl Gossip {
             link.handshake_at.is_some_and(|at| state.now().since(at) < STALL + 2 * link.round_trip);
         // Without pushes every write would wait for the offer's round trip, so that must be short beside the interval.
         if follows_handshake
+            || state.epoch().is_strong()
             || !config.eager
                 && link.shortest_round_trip() * ROUND_TRIPS_PER_INTERVAL_MIN > config.interval
         {
