@@ -66,7 +66,8 @@ pub(super) struct StripeTrial {
     probe_interval_starts: Option<Vec<Time>>,
     /// The time by which the receivers should have switched to stripes after the last probe.
     striping_begins_at: Time,
-    /// Until when another node's transfer is taken to be using the network too. Nothing is sampled meanwhile.
+    /// Until when another node's transfer is taken to be using the network too. The probed rates do not apply
+    /// meanwhile.
     other_traffic_until: Time,
 }
 
@@ -281,18 +282,20 @@ impl StripeTrial {
             return self.advance_probe(now, links);
         }
         // Leave the first two round trips of striping out of the sample, because forwarded pieces take one more hop and
-        // have not arrived yet. Leave out other nodes' transfers too: forwarders send their own values first.
+        // have not arrived yet.
         if let Some(rate) =
             trial_stats.whole_copy_rate.filter(|_| trial_stats.rate_lifetime.is_valid(now))
             && now.since(began_at.max(self.striping_begins_at))
                 > 2 * link.estimate.latest_round_trip()
-            && self.other_traffic_until <= now
         {
             if trial_stats.sample.whole_copy_bytes() > SAMPLE_BYTES_MAX
                 && trial_stats.sample.halved().is_long_enough(1)
             {
                 trial_stats.sample = trial_stats.sample.halved();
             }
+            // While another node's transfer uses the network, whole copies would not reach the probed rate either.
+            // Predict nothing then, so that `whole_copy_bytes` returns the bytes that this node sent directly.
+            let rate = if now < self.other_traffic_until { 0.0 } else { rate };
             trial_stats.sample = trial_stats.sample.add(StripeSample {
                 arrived_bytes: new_bytes as f32,
                 direct_bytes: new_direct_bytes as f32,
