@@ -127,8 +127,9 @@ fn stripes_cost_little_where_they_gain_nothing() -> Result<(), Broken> {
     assert_no_slower(&Links::ports(20).profile(), 5)
 }
 
-/// Each of 12 nodes writes two pictures at once, six times. Returns how long each burst takes to arrive.
-fn run_bursts() -> Result<(Cluster, Vec<Duration>), Broken> {
+/// Each port needs 176 ms for 11 copies of two values, with or without stripes.
+#[test]
+fn a_burst_at_all_nodes_takes_little_longer_than_the_ports_need() -> Result<(), Broken> {
     let mut cluster = Setup::EVENTUAL.start(12, 5, builtin("lan"))?;
     let mut times = Vec::new();
     for _ in 0..6 {
@@ -136,22 +137,8 @@ fn run_bursts() -> Result<(Cluster, Vec<Duration>), Broken> {
         times.push(T.mul_f64(arrival(&mut cluster, &keys, None)?));
         cluster.settle()?;
     }
-    Ok((cluster, times))
-}
-
-/// Each port needs 176 ms for 11 copies of two values, with or without stripes.
-#[test]
-fn a_burst_at_all_nodes_takes_little_longer_than_the_ports_need() -> Result<(), Broken> {
-    let (_, times) = run_bursts()?;
     assert!(times.iter().all(|time| *time <= 240 * MS), "{times:?}");
-    Ok(())
-}
-
-/// Whole copies take 88 ms.
-#[test]
-#[ignore = "a sender drops stripes for 30 s if the forwarders were busy with their own values"]
-fn known_fault_a_lone_picture_after_a_burst_gets_no_stripes() -> Result<(), Broken> {
-    let (mut cluster, _) = run_bursts()?;
+    // The bursts say nothing against stripes. Whole copies would take 88 ms.
     let key = cluster.set(0, MB)?;
     let alone = T.mul_f64(arrival(&mut cluster, &[key], None)?);
     assert!(alone < 44 * MS, "{alone:?}");

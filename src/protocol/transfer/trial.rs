@@ -52,6 +52,10 @@ const ROUND_TRIPS_AFTER_PROBE: u32 = 4;
 const SAMPLE_BYTES_MIN: f32 = 100e3;
 const SAMPLE_BYTES_MAX: f32 = 1e6;
 
+/// From this many links on, whole copies to all of them overflow the queue of the sender's port in a burst. With fewer,
+/// they are a little faster than stripes.
+const MANY_LINKS: usize = 8;
+
 /// The samples must also span this much time per receiver. Striping starts slowly, because the flow-control windows
 /// between the receivers have yet to grow.
 const SAMPLE_TIME_MIN: Duration = Duration::from_millis(15);
@@ -262,6 +266,8 @@ impl StripeTrial {
         arrived_bytes: u64,
         acknowledged_bytes: usize,
     ) {
+        // In a burst the forwarders send their own values first, so stripes look useless.
+        let keeps_stripes = now < self.other_traffic_until && links.len() >= MANY_LINKS;
         let Some(link) = links.get_mut(&from) else { return };
         let (is_in_trial, trial_stats) = (is_participant(link, now), &mut link.trial_stats);
         let new_bytes = arrived_bytes.saturating_sub(trial_stats.arrived_bytes);
@@ -287,6 +293,7 @@ impl StripeTrial {
             trial_stats.whole_copy_rate.filter(|_| trial_stats.rate_lifetime.is_valid(now))
             && now.since(began_at.max(self.striping_begins_at))
                 > 2 * link.estimate.latest_round_trip()
+            && !keeps_stripes
         {
             if trial_stats.sample.whole_copy_bytes() > SAMPLE_BYTES_MAX
                 && trial_stats.sample.halved().is_long_enough(1)

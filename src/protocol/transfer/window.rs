@@ -138,8 +138,6 @@ impl QueueDelay {
 pub(super) struct Window {
     /// The window's size.
     bytes: usize,
-    /// The size at which the window last met a queue, if it has since nothing was in flight.
-    queued_bytes: Option<usize>,
     /// The acknowledgements that were requested, oldest first.
     marks: VecDeque<Mark>,
     /// The total bytes of `marks`, which count as in flight.
@@ -173,7 +171,6 @@ impl Default for Window {
     fn default() -> Self {
         Self {
             bytes: INITIAL_WINDOW_BYTES,
-            queued_bytes: None,
             marks: VecDeque::new(),
             marked_bytes: 0,
             unmarked_bytes: 0,
@@ -279,14 +276,6 @@ impl Window {
         let round_trip = estimate.round_trip().unwrap_or_default();
         let (elapsed, target_ack_time) = (now.since(mark.sent_at), round_trip * 3 / 2 + QUEUE_TIME);
         self.resize(&mark, elapsed, target_ack_time);
-        // The last link to finish has the node's port to itself, and its window grows. If all links began the next
-        // value with such windows, they would overflow the port's queue. A far link would take long to grow again.
-        if elapsed > target_ack_time && round_trip < NEAR_ROUND_TRIP {
-            self.queued_bytes = Some(self.bytes);
-        }
-        if let Some(bytes) = self.queued_bytes.take_if(|_| self.marks.is_empty()) {
-            self.bytes = self.bytes.min(bytes);
-        }
         let shortest_ack_time = queue_delay.shortest_ack_time.map_or(elapsed, |it| it.min(elapsed));
         queue_delay.shortest_ack_time = Some(shortest_ack_time);
         self.update_bandwidth_delay(&mark, elapsed, estimate, shortest_ack_time);
