@@ -42,8 +42,7 @@ pub(crate) struct Budget {
 /// The sizes at the time when the snapshot ceased to fit.
 #[derive(Debug)]
 pub(super) struct Shortage {
-    /// The files plus the state.
-    used: i64,
+    budget: Budget,
     estimate: Estimate,
     /// The longest record since then, which may be the write that began the shortage.
     record: i64,
@@ -124,17 +123,20 @@ impl Budget {
 
     /// Returns the length of the next segment, or `None` if the journal must not grow by `bytes_min`.
     ///
-    /// The journal leaves space for the snapshot. If that does not fit anyway, only deletes can help. The journal then
-    /// gets its share, the deletes' own records, and as much as the state shrinks, unless peers go on adding data. The
-    /// write that has made the state too large is kept too, or nobody could delete it. A voter has it twice.
+    /// The journal leaves space for the snapshot. If that does not fit anyway, only deletes can help, and the journal
+    /// grows by [`Self::bytes_for_deletes`], unless peers go on adding data. The write that has made the state too large
+    /// is kept too, or nobody could delete it. A voter has it twice.
+    ///
+    /// `expected_files` includes the records that wait for the disk.
     pub(super) fn segment_bytes(
         self,
         bytes_min: i64,
         has_gap: bool,
         estimate: Estimate,
+        expected_files: i64,
         shortage: &mut Option<Shortage>,
     ) -> Option<i64> {
-        let (margin, used) = (self.margin(), self.files + self.state);
+        let margin = self.margin();
         // Segments are preallocated, so they must be short beside the margins.
         let (wanted, available) = if has_gap || self.fits_snapshot() {
             *shortage = None;
@@ -142,19 +144,33 @@ impl Budget {
             let kept = if has_gap { margin / 16 } else { margin / 2 };
             ((self.room() / 16).max(margin / 2), self.room() - kept)
         } else {
-            let began = shortage.get_or_insert(Shortage { used, estimate, record: 0 });
+            let began = shortage.get_or_insert(Shortage { budget: self, estimate, record: 0 });
             began.record = began.record.max(bytes_min);
-            let deletes = (began.estimate.flush - estimate.flush).max(0);
             let share = if estimate.deletable > began.estimate.deletable + began.record + margin / 8
             {
                 0
             } else {
-                began.used + SHARE_MARGINS * margin + deletes + 2 * began.record - used
+                let granted = self.bytes_for_deletes(began, estimate.flush, expected_files);
+                began.budget.files + granted + 2 * began.record - self.files
             };
             (margin / 8, share.min(self.total - self.files - SPARE_BYTES / 2))
         };
         let bytes_min = bytes_min.max(SEGMENT_BYTES_MIN);
         (available >= bytes_min).then(|| wanted.clamp(bytes_min, available))
+    }
+
+    /// Returns by how much the journal may grow during a shortage.
+    ///
+    /// If the records of a flush fit, deleting is sure to end the shortage. The journal then gets its share, the deletes'
+    /// own records, and as much as the state shrinks. Otherwise it takes only deletes that free far more than they cost.
+    /// Those of small keys would take the snapshot's space as fast as they shrink the state.
+    fn bytes_for_deletes(self, began: &Shortage, flush: i64, expected_files: i64) -> i64 {
+        let freed = began.budget.state - self.state;
+        if expected_files + flush + SPARE_BYTES / 2 <= self.total {
+            SHARE_MARGINS * self.margin() + (began.estimate.flush - flush).max(0) + freed
+        } else {
+            self.margin() / 2 + freed / 4
+        }
     }
 
     /// Returns the length of the segment that a start or a snapshot begins, which is never refused.

@@ -379,11 +379,9 @@ fn restarts_of_an_overfull_node_leave_its_snapshot_s_space() {
     [70_329, 80_123, 80_275].into_iter().for_each(run);
 }
 
-/// Peers fill half of the disk with small keys, and the node restarts. The records of the deletes then take the space of
-/// the snapshot, so writes stay refused although the remaining data fits.
+/// Peers fill half of the disk with small keys, the node restarts, and they delete.
 #[test]
-#[ignore = "a known fault"]
-fn known_fault_deletes_of_small_keys_take_the_snapshot_s_space() {
+fn deletes_of_small_keys_leave_the_snapshot_s_space() {
     [90_084, 90_705, 90_755].into_iter().for_each(run);
 }
 

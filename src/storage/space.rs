@@ -285,11 +285,12 @@ impl Space {
         if !self.has_quota() {
             self.probe();
         }
-        let (budget, estimate) = (self.measure(), self.estimate());
+        let (budget, estimate, expected) = (self.measure(), self.estimate(), self.expected());
+        let shortage = &mut self.shortage.lock();
         let bytes =
-            budget.segment_bytes(bytes_min as i64, has_gap, estimate, &mut self.shortage.lock());
+            budget.segment_bytes(bytes_min as i64, has_gap, estimate, expected.files, shortage);
         // If the waiting records cannot all be written, the snapshot that covers the gap has more use for the space.
-        let is_futile = !has_gap && budget.fits_snapshot() && self.expected().room() < 0;
+        let is_futile = !has_gap && budget.fits_snapshot() && expected.room() < 0;
         Some(bytes.filter(|_| !is_futile)?.min(usual_bytes.max(bytes_min) as i64) as usize)
     }
 
