@@ -26,6 +26,8 @@ struct Planted {
     peers: Vec<usize>,
     /// Its lines in the profile.
     text: String,
+    /// A later entry of the profile overrides an earlier one, so the link between two far peers gets the longer delay last.
+    rank: u32,
 }
 
 #[derive(Debug)]
@@ -86,7 +88,8 @@ impl Network {
             if matches!(kind, Kind::Sending | Kind::Receiving) {
                 slowest_mbit = mbit.min(slowest_mbit);
             }
-            planted.push(Planted { kind, peers, text });
+            let rank = if text.starts_with('[') { ms } else { 0 };
+            planted.push(Planted { kind, peers, text, rank });
         }
         // The narrowest port is busy for up to half of the time, even at the primary.
         let pause_ms = (f64::from(rng.u32(2..6)) * nodes as f64 * copy_ms(slowest_mbit)).max(20.0);
@@ -104,11 +107,10 @@ impl Network {
 
     /// Returns the runs of both modes, without the planted causes that are marked.
     fn run(&self, is_removed: &[bool]) -> Vec<Value> {
-        let kept =
-            self.planted.iter().zip(is_removed).filter(|(_, it)| !**it).map(|(it, _)| &it.text);
-        let mut texts = Vec::from_iter(kept);
-        texts.sort_by_key(|text| text.starts_with('['));
-        let profile = texts.into_iter().fold(self.head.clone(), |all, text| all + text);
+        let kept = self.planted.iter().zip(is_removed).filter(|(_, it)| !**it);
+        let mut kept = Vec::from_iter(kept.map(|(it, _)| it));
+        kept.sort_by_key(|it| it.rank);
+        let profile = kept.into_iter().fold(self.head.clone(), |all, it| all + &it.text);
         let folder = tempfile::tempdir().unwrap();
         let profile = file(&folder, "a.toml", &profile, 0o600);
         let mut command = quorumor();
@@ -216,11 +218,18 @@ fn many_networks_are_explained() {
     check_all(first..first + number("QUORUMOR_TEST_SEEDS", 500));
 }
 
-/// With two causes, the answer can name one whose removal gains little, because the other then takes its place (2121,
-/// 2160), or call two far peers of three a slow link (2170). A transfer in stripes can leave a sixth of the time
-/// unaccounted for (2290).
+/// One cause would take the other's place (2160), or two far peers or narrow uplinks have a third peer in common (2170,
+/// 3426). In 2121 the cause cannot be known, since a backup's uplink would look like the primary's downlink.
 #[test]
-#[ignore = "a known fault"]
-fn known_fault_some_networks_with_two_causes_get_a_wrong_answer() {
-    check_all([2_121, 2_160, 2_170, 2_290].into_iter());
+fn causes_that_hide_each_other_are_told_apart() {
+    check_all([2_160, 2_170, 3_426].into_iter());
+    let mut tally = Tally::default();
+    check(2_121, &mut tally);
+    assert_eq!(tally.faults, [""; 0]);
+}
+
+/// A voter proposes when a digest happens to arrive (2290), or after it has waited for a far primary (3276).
+#[test]
+fn a_voter_s_waits_are_accounted_for() {
+    check_all([2_290, 3_276].into_iter());
 }

@@ -73,13 +73,14 @@ fn narrow_downlink() -> Trial {
     Box::new(move || names(&world, "--values 7kb --writes 40 --rate 15", "receiving", "dan"))
 }
 
+/// The loss shows only in the p99, which needs enough writes to be more than the slowest one.
 fn lossy_peer() -> Trial {
     let world = cluster(5, plain);
     succeed(world.on("dan", Path::new("nft")).arg(
         "add table ip faults; add chain ip faults in { type filter hook input priority 0; }; \
          add rule ip faults in iif eth0 numgen random mod 100 < 20 drop",
     ));
-    Box::new(move || names(&world, "--values 4kb --writes 60 --rate 20", "loss", "dan"))
+    Box::new(move || names(&world, "--values 4kb --writes 200 --rate 50", "loss", "dan"))
 }
 
 /// Another voter may take over from a slow primary, so each run slows down the present one.
@@ -128,10 +129,8 @@ fn a_narrow_downlink_is_named() {
     is_named(&narrow_downlink());
 }
 
-/// Beside other tests, only three answers of five may name the peer.
 #[test]
-#[ignore = "a known fault"]
-fn known_fault_a_peer_that_loses_packets_is_not_always_named() {
+fn a_peer_that_loses_packets_is_named() {
     is_named(&lossy_peer());
 }
 
@@ -140,10 +139,8 @@ fn a_slow_disk_at_the_primary_is_named_and_syncs_are_drawn() {
     is_named(&slow_disk());
 }
 
-/// On a busy machine, an answer sometimes blames something else too.
 #[test]
-#[ignore = "a known fault"]
-fn known_fault_a_starved_peer_is_not_always_named_alone() {
+fn a_starved_peer_is_named() {
     is_named(&starved_peer());
 }
 

@@ -126,7 +126,7 @@ impl Account {
             causes: if typical.is_empty() || evidence.run.relies_on_rounds() {
                 Vec::new()
             } else {
-                Cause::find(flights, writes)
+                Cause::find(flights, writes, &typical)
             },
             grid_ms: cells.into_iter().map(row).collect(),
             peers,

@@ -5,6 +5,7 @@
 //! faster, the suspects that this needs are the causes. Paths that hide each other are thus named together.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,9 @@ const NEEDED_GAIN: f64 = 0.8;
 
 /// A suspect that gains this much alone is named even if others do too.
 const ALONE_GAIN_MIN: f64 = 0.45;
+
+/// So is one that takes this share of the typical writes' time. A transfer can wait for it and for another at once.
+const TYPICAL_SHARE_MIN: f64 = 0.2;
 
 /// About the time by which QUIC's timeout exceeds a round trip.
 const RESEND_DELAY_MS: f64 = 6.0;
@@ -85,7 +89,11 @@ struct Suspect {
 type Savings = Vec<(usize, f64)>;
 
 impl Cause {
-    pub(super) fn find(flights: &Flights<'_>, writes: &[Followed]) -> Vec<Self> {
+    pub(super) fn find(
+        flights: &Flights<'_>,
+        writes: &[Followed],
+        typical: &[&Followed],
+    ) -> Vec<Self> {
         let suspects = suspects(flights);
         let savings = |segment: &Segment| -> Savings {
             let saved = suspects.iter().map(|it| it.saves(segment)).enumerate();
@@ -129,7 +137,8 @@ impl Cause {
                 for (index, suspect) in suspects.iter().enumerate() {
                     let alone = Vec::from_iter((0..suspects.len()).map(|it| it == index));
                     removed[index] |= fraction == 0.5
-                        && gain(&alone) >= ALONE_GAIN_MIN
+                        && (gain(&alone) >= ALONE_GAIN_MIN
+                            || suspect.share_of(typical) >= TYPICAL_SHARE_MIN)
                         && !suspects.iter().any(|other| suspect.follows_from(other));
                 }
                 let named =
@@ -195,6 +204,13 @@ impl Suspect {
             && self.ends.is_none_or(|_| self.ends == other.ends)
     }
 
+    /// Returns the fraction of the writes' time to their last peer that this suspect takes.
+    fn share_of(&self, writes: &[&Followed]) -> f64 {
+        let paths = writes.iter().map(|it| it.critical());
+        let saved = paths.clone().flat_map(|it| &it.segments).map(|it| self.saves(it));
+        saved.sum::<f64>() / paths.map(|it| it.ms).sum::<f64>()
+    }
+
     /// Returns how much shorter a segment would be without this suspect.
     fn saves(&self, segment: &Segment) -> f64 {
         let [from, to] =
@@ -232,16 +248,16 @@ fn suspects(flights: &Flights<'_>) -> Vec<Suspect> {
         let narrow = flights.ports.narrow(side);
         suspects.extend(narrow.map(|(peer, port)| Suspect::at(kind, peer, port.wait_ms, 0.0)));
     }
-    let syncs = flights
-        .syncs
-        .iter()
-        .map(|it| quantile(it.iter().copied(), 0.5).filter(|_| it.len() >= FLIGHTS_MIN));
+    let syncs = flights.syncs.iter().map(|it| {
+        quantile(it.iter().map(|it| it.end - it.start), 0.5).filter(|_| it.len() >= FLIGHTS_MIN)
+    });
     let disks = differing(syncs, DIFFERS_MS).into_iter();
     suspects
         .extend(disks.map(|(peer, ms, usual)| Suspect::at(CauseKind::Disk, peer, ms, usual / ms)));
-    let stalled = flights.conversation.peers.iter().zip(&flights.stalls).map(|(peer, stalls)| {
-        let noted_ms = 1e3 * peer.notes.last()?.0.as_secs_f64();
-        Some(stalls.iter().map(|it| it.end - it.start.max(0.0)).sum::<f64>() / noted_ms.max(1.0))
+    let stalled = flights.stalls.iter().enumerate().map(|(peer, stalls)| {
+        let began = flights.conversation.common_time(peer, Duration::ZERO);
+        let noted_ms = 1e3 * flights.conversation.peers[peer].notes.last()?.0.as_secs_f64();
+        Some(stalls.iter().map(|it| it.end - it.start.max(began)).sum::<f64>() / noted_ms.max(1.0))
     });
     let busy = differing(stalled, STALLED_SHARE_MIN).into_iter();
     suspects.extend(

@@ -17,7 +17,7 @@ use crate::protocol::shard::narration::recording::Note;
 use crate::protocol::transfer::{MessageSplitter, VALUE_BYTES_MIN};
 
 /// On real machines, a shorter excess can be the nodes' own work, or the error of their clocks.
-const NOISE_MS: f64 = 1.0;
+pub(super) const NOISE_MS: f64 = 1.0;
 
 /// A real node notes a loss up to this long after the resent packet has arrived, plus a round trip.
 const LOSS_DELAY_MS: f64 = 60.0;
@@ -83,8 +83,8 @@ pub(super) struct Flights<'a> {
     pub(super) losses: BTreeMap<(usize, usize), Losses>,
     /// For each peer, when it waited for a processor.
     pub(super) stalls: Vec<Vec<Range<f64>>>,
-    /// For each peer, the time of each sync.
-    pub(super) syncs: Vec<Vec<f64>>,
+    /// For each peer, when it synced its journal.
+    pub(super) syncs: Vec<Vec<Range<f64>>>,
     pub(super) ports: ports::Ports,
 }
 
@@ -153,11 +153,11 @@ impl<'a> Flights<'a> {
         near.filter(|it| it.sent < span.end).collect()
     }
 
-    /// Returns the stalls of a peer that overlap `span`.
-    pub(super) fn stalls_in(&self, peer: usize, span: &Range<f64>) -> &[Range<f64>] {
-        let stalls = &self.stalls[peer];
-        let stalls = &stalls[stalls.partition_point(|it| it.end <= span.start)..];
-        &stalls[..stalls.partition_point(|it| it.start < span.end)]
+    /// Returns the whole messages that were under way on a link during `span`.
+    pub(super) fn on_link(&self, (from, to): (usize, usize), span: &Range<f64>) -> Vec<&Flight> {
+        let later = self.whole.range(self.conversation.place_after(to, span.start)..(to + 1, 0));
+        let on_link = later.map(|(_, index)| &self.all[*index]).filter(|it| it.from == from);
+        on_link.take_while(|it| it.sent < span.end).collect()
     }
 
     fn read_notes(&mut self) {
@@ -167,7 +167,7 @@ impl<'a> Flights<'a> {
                 let at = conversation.time(place);
                 match *note {
                     Note::Stalled(time) => self.stalls[peer].push(at - milliseconds(time)..at),
-                    Note::Synced(time) => self.syncs[peer].push(milliseconds(time)),
+                    Note::Synced(time) => self.syncs[peer].push(at - milliseconds(time)..at),
                     Note::Lost { to, packets } => {
                         if let Some(to) = conversation.peers.iter().position(|it| it.id == to) {
                             let losses = self.losses.entry((peer, to)).or_default();
@@ -189,7 +189,9 @@ impl<'a> Flights<'a> {
         // While a packet travels, nobody waits for its receiver.
         let arrived = received.min(sent + delay.shortest)..received;
         let overlap = |it: &Range<f64>| it.end.min(received) - it.start.max(arrived.start);
-        let stalled = |peer| self.stalls_in(peer, &arrived).iter().map(overlap).sum::<f64>();
+        let stalled = |peer: usize| {
+            overlapping(&self.stalls[peer], &arrived).iter().map(overlap).sum::<f64>()
+        };
         let moving = received - sent - stalled(to).max(stalled(from));
         let distance = moving.min(delay.longest);
 
@@ -269,6 +271,12 @@ impl<'a> Flights<'a> {
             flight.avoidable = self.ports.avoidable(flight, &queues);
         }
     }
+}
+
+/// Returns those of the ordered `times` that overlap `span`.
+pub(super) fn overlapping<'a>(times: &'a [Range<f64>], span: &Range<f64>) -> &'a [Range<f64>] {
+    let times = &times[times.partition_point(|it| it.end <= span.start)..];
+    &times[..times.partition_point(|it| it.start < span.end)]
 }
 
 fn delays(evidence: &Evidence<'_>) -> BTreeMap<(usize, usize), Delay> {

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
+use super::quantile;
 use crate::lab::results::statistics::milliseconds;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::shard::narration::Kind;
@@ -161,14 +162,72 @@ impl<'a> Conversation<'a> {
         }
     }
 
-    /// Delays each receiver until its messages arrive no sooner than they were sent. One delay can require another, but
-    /// no chain is longer than the number of peers (Bellman-Ford).
+    /// Finds shifts with which no message arrives before it was sent. There are none if a clock drifts, or if a sender was
+    /// stopped before it took its note. The earliest messages of each link are then left out.
     fn order_by_causality(&mut self) {
-        for _ in self.peers {
-            for Message { sent, received, .. } in self.messages.values() {
-                let too_early = self.time(*sent) - self.time(*received);
-                self.shifts[received.0] += too_early.max(0.0);
-            }
+        let mut by_link = BTreeMap::<_, Vec<_>>::new();
+        for Message { sent, received, .. } in self.messages.values() {
+            let ms = self.time(*received) - self.time(*sent);
+            by_link.entry((sent.0, received.0)).or_default().push(ms);
         }
+        let without_earliest = |fraction| {
+            let times = by_link
+                .iter()
+                .filter_map(|(link, ms)| Some((*link, quantile(ms.iter().copied(), fraction)?)));
+            least_shifts(&times.collect(), self.peers.len())
+        };
+        if let Some(shifts) = [0.0, 0.1, 0.5].into_iter().find_map(without_earliest) {
+            self.shifts = shifts;
+        }
+    }
+}
+
+/// Delays each receiver until no link's time is negative. One delay can require another, but unless the times contradict
+/// each other, no chain is longer than the number of peers (Bellman-Ford).
+fn least_shifts(times: &BTreeMap<(usize, usize), f64>, peer_count: usize) -> Option<Vec<f64>> {
+    let mut shifts = vec![0.0; peer_count];
+    for _ in 0..=peer_count {
+        let before = shifts.clone();
+        for (&(from, to), ms) in times {
+            shifts[to] = f64::max(shifts[to], shifts[from] - ms);
+        }
+        if shifts == before {
+            return Some(shifts);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::shard::narration::Narration;
+
+    /// Three peers exchange messages that take 1 ms. The second one's clock is 3 ms behind, and the third was stopped
+    /// for 8 ms before it noted one message.
+    #[test]
+    fn one_late_note_shifts_no_peer() {
+        let ids = [1, 2, 3].map(NodeId);
+        let mut notes = vec![Vec::new(); 3];
+        let links = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
+        for (identity, (from, to)) in (0..120).zip(links.into_iter().cycle()) {
+            let at = |peer: usize, ms: u32| {
+                Duration::from_millis((10 + 20 * identity + ms - [0, 3, 0][peer]).into())
+            };
+            let narration = Narration {
+                kind: Kind::Push,
+                text: String::new(),
+                commands: Vec::new(),
+                slot: None,
+            };
+            let sent = Note::Sent { to: vec![ids[to]], identity, narration, bytes: None };
+            notes[from].push((at(from, if identity == 3 { 8 } else { 0 }), sent));
+            notes[to].push((at(to, 1), Note::Received { from: ids[from], identity }));
+        }
+        let peers = Vec::from_iter(notes.into_iter().enumerate().map(|(number, notes)| {
+            PeerNotes { number, name: String::new(), id: ids[number], notes, has_gaps: false }
+        }));
+        let shifts = Conversation::new(&peers, Duration::from_millis(10)).shifts;
+        assert_eq!(Vec::from_iter(shifts.into_iter().map(f64::round)), [0.0, 2.0, 0.0]);
     }
 }

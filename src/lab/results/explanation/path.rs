@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use super::Evidence;
 use super::account::Part;
-use super::flight::{Flight, Flights};
+use super::flight::{Flight, Flights, NOISE_MS, overlapping};
 use super::pairing::{Message, Place};
 use crate::lab::results::statistics::milliseconds;
 use crate::protocol::shard::narration::Kind;
@@ -53,6 +53,7 @@ pub(super) struct Followed {
 struct Walk<'a> {
     flights: &'a Flights<'a>,
     writer: usize,
+    primary: Option<usize>,
     /// The time of the request.
     start: f64,
     /// When each peer got the write.
@@ -79,6 +80,7 @@ impl Followed {
         };
         let writes = Vec::from_iter((0..history.writes.len()).filter(is_noted));
         let step = (writes.len() * peers.len()).div_ceil(PATHS_MAX).max(1);
+        let primary = peers.iter().position(|it| Some(&it.name) == evidence.first_primary.as_ref());
         let follow = |index: usize| {
             let write = Some(&history.writes[index]).filter(|it| it.ack.is_some())?;
             let writer = peers.iter().position(|it| it.number == write.planned.node)?;
@@ -88,7 +90,10 @@ impl Followed {
             let arrivals = &Vec::from_iter((0..peers.len()).map(time));
             let mut paths = Vec::from_iter(arrivals.iter().enumerate().filter_map(|(peer, at)| {
                 let path = Path { peer, ms: (*at)? - start, ..Path::default() };
-                Some(Walk { flights, writer, start, arrivals, path }.back_from(peer, (*at)?))
+                Some(
+                    Walk { flights, writer, primary, start, arrivals, path }
+                        .back_from(peer, (*at)?),
+                )
             }));
             // The p99 is unknown if many writes did not reach a peer.
             let missing =
@@ -134,7 +139,8 @@ impl Walk<'_> {
                 }
                 None => {
                     at = self.fly(message, self.start..at);
-                    trigger = self.trigger(message.sent);
+                    // Any input lets a node do what is due, but only a delta answers a digest.
+                    trigger = self.trigger(message.sent).filter(|it| it.kind != Kind::Digest);
                 }
             }
             peer = sender;
@@ -238,13 +244,28 @@ impl Walk<'_> {
     }
 
     /// Accounts for a wait at one peer. It is `part`, unless the peer was stalled. A wait for no known reason may also be
-    /// one for a transfer, as when a voter sends a large value ahead of its proposal.
+    /// one for a transfer, as when a voter sends a large value ahead of its proposal, or one for the primary.
     fn wait(&mut self, part: Part, peer: usize, span: Range<f64>) {
         let mut open = self.without_stalls(&[peer], span.clone());
         if part == Part::Unaccounted {
             self.cover_by_transfers(&mut open, (peer, peer), &span);
+            self.cover_by_primary(&mut open, peer, &span);
         }
         self.add(part, (peer, peer), length(&open));
+    }
+
+    /// A backup gives the primary some time before it proposes by itself. It then waits for whatever delays the primary's
+    /// answer.
+    fn cover_by_primary(&mut self, open: &mut Open, peer: usize, span: &Range<f64>) {
+        let Some(primary) = self.primary.filter(|_| length(open) > NOISE_MS) else { return };
+        self.cover_by_stalls(open, &[primary], span);
+        for sync in overlapping(&self.flights.syncs[primary], span) {
+            self.cover(open, sync.clone(), segment(Part::Disk, (primary, primary)));
+        }
+        for link in [(peer, primary), (primary, peer)].into_iter().filter(|_| peer != primary) {
+            let flights = self.flights.on_link(link, span);
+            self.cover_by_flights(open, &flights, &[Part::Port, Part::Resend, Part::Distance]);
+        }
     }
 
     fn without_stalls(&mut self, peers: &[usize], span: Range<f64>) -> Open {
@@ -255,7 +276,7 @@ impl Walk<'_> {
 
     fn cover_by_stalls(&mut self, open: &mut Open, peers: &[usize], span: &Range<f64>) {
         for &peer in peers {
-            for stall in self.flights.stalls_in(peer, span) {
+            for stall in overlapping(&self.flights.stalls[peer], span) {
                 self.cover(open, stall.clone(), segment(Part::Processor, (peer, peer)));
             }
         }

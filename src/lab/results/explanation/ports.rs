@@ -48,6 +48,8 @@ pub(super) struct Port {
     pub(super) wait_ms: f64,
     /// Whether it is the bottleneck of some link, so that `ms_per_byte` is its own.
     is_bottleneck: bool,
+    /// Whether no bottleneck at the other ends explains `ms_per_byte`, so that the port may really be that slow.
+    may_be_as_slow: bool,
 }
 
 /// The medians of one link's flights. The rates are by side.
@@ -149,10 +151,18 @@ impl Ports {
                 )?,
                 wait_ms: quantile(flights.iter().map(|it| it.excess), 0.5)?,
                 is_bottleneck: is_alone || is_hub,
+                may_be_as_slow: is_alone || is_hub,
             })
         };
-        let by_side = [UPLINK, DOWNLINK]
+        let mut by_side = [UPLINK, DOWNLINK]
             .map(|side| Vec::from_iter((0..peer_count).map(|peer| port(side, peer))));
+        let [uplinks, downlinks] = &mut by_side;
+        for Link { ends: [from, to], .. } in &links {
+            if let (Some(uplink), Some(downlink)) = (&mut uplinks[*from], &mut downlinks[*to]) {
+                uplink.may_be_as_slow |= !downlink.is_bottleneck;
+                downlink.may_be_as_slow |= !uplink.is_bottleneck;
+            }
+        }
         let lowest = |ports: &Vec<Option<Port>>| {
             quantile(ports.iter().flatten().map(|it| it.ms_per_byte_max), 0.0)
         };
@@ -183,7 +193,7 @@ impl Ports {
         let bytes = [UPLINK, DOWNLINK].map(|side| queues.bytes_passed(flight, side));
         let port = |side: usize| self.by_side[side][peer_of(flight, side)];
         [(UPLINK, DOWNLINK), (DOWNLINK, UPLINK)].map(|(side, other)| {
-            let other_rate = port(other).filter(|it| it.is_bottleneck).map(|it| it.ms_per_byte);
+            let other_rate = port(other).filter(|it| it.may_be_as_slow).map(|it| it.ms_per_byte);
             let at_other = other_rate.unwrap_or(self.fastest[other]) * bytes[other];
             let remains = at_other.max(self.fastest[side] * bytes[side]);
             let explained =
