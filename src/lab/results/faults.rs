@@ -98,7 +98,11 @@ impl FaultTimeline {
         primaries: &[(f64, Option<usize>)],
         (history, reads): (&History, &[TimedRead]),
         has_lost_conflict: impl Fn(&Trace) -> bool,
+        has_converged: bool,
     ) -> Self {
+        for (node, arrivals) in history.arrivals_by_node.iter().filter(|_| has_converged) {
+            machines[*node].record_catch_up(&history.writes, arrivals, seconds);
+        }
         let ends = primaries.iter().skip(1).map(|(at, _)| *at).chain([seconds]);
         for (&(from, node), to) in primaries.iter().zip(ends) {
             if let Some(machine) = node.and_then(|node| machines.get_mut(node)) {
@@ -138,7 +142,7 @@ impl FaultTimeline {
         let reads = Some(StaleReads { reads: reads.len() as u64, stale: stale().count() as u64 });
         machines
             .sort_by_key(|machine| (!machine.was_away(), machine.name.len(), machine.name.clone()));
-        Self {
+        let mut timeline = Self {
             seconds: rounded(seconds),
             machines,
             counts,
@@ -146,18 +150,15 @@ impl FaultTimeline {
             converged: None,
             has_shards: false,
             reads: reads.filter(|it| it.reads > 0),
-        }
-    }
-
-    /// Fills in `converged`. The run must have converged.
-    pub(in crate::lab) fn record_convergence(&mut self, history: &History) {
-        self.converged = self.returned().map(|returned| {
+        };
+        timeline.converged = timeline.returned().filter(|_| has_converged).map(|returned| {
             let by_node = history.arrivals_by_node.iter();
             let times =
                 by_node.map(|(_, arrivals)| last_arrival(&history.writes, arrivals, returned));
-            let caught_up = self.machines.iter().flat_map(|it| &it.caught_up).copied();
+            let caught_up = timeline.machines.iter().flat_map(|it| &it.caught_up).copied();
             times.chain(caught_up).fold(returned, f64::max)
         });
+        timeline
     }
 
     pub(in crate::lab) fn count(&self, fate: Fate) -> usize {
@@ -222,12 +223,7 @@ impl Machine {
     }
 
     /// Fills in `caught_up`, from when each of the run's writes reached this machine. The run must have converged.
-    pub(in crate::lab) fn record_catch_up(
-        &mut self,
-        writes: &[Trace],
-        arrivals: &[Option<Duration>],
-        seconds: f64,
-    ) {
+    fn record_catch_up(&mut self, writes: &[Trace], arrivals: &[Option<Duration>], seconds: f64) {
         let returns = self.absences().map(|(_, end)| end);
         let returns = returns.filter(|end| *end < seconds);
         self.caught_up = returns.map(|end| last_arrival(writes, arrivals, end)).collect();

@@ -66,7 +66,7 @@ impl<'a, B: Testbed> FaultWatch<'a, B> {
             return None;
         }
         let cut_off = cut_off_periods(&point.configuration.profile, names.len(), seconds);
-        let mut machines = Vec::from_iter(names.iter().enumerate().map(|(node, name)| {
+        let machines = Vec::from_iter(names.iter().enumerate().map(|(node, name)| {
             let mut down = outages.periods_of(node, seconds);
             if down.is_empty() && testbed.id(node).is_none() {
                 down.push((0.0, seconds));
@@ -76,20 +76,14 @@ impl<'a, B: Testbed> FaultWatch<'a, B> {
             Machine { name: name.clone(), down, cut_off, is_voter, ..Machine::default() }
         }));
         let history = run_state.recorder.history_at(testbed.running().into_iter());
-        for (node, arrivals) in history.arrivals_by_node.iter().filter(|_| has_converged) {
-            machines[*node].record_catch_up(&history.writes, arrivals, seconds);
-        }
         let has_lost_conflict = |write: &_| run_state.has_lost_conflict(write);
-        let mut timeline = FaultTimeline::new(
+        Some(FaultTimeline::new(
             machines,
             seconds,
             &self.primaries,
             (&history, &[]),
             has_lost_conflict,
-        );
-        if has_converged {
-            timeline.record_convergence(&history);
-        }
-        Some(timeline)
+            has_converged,
+        ))
     }
 }

@@ -40,6 +40,8 @@ fn the_simulated_lecture_makes_its_points_and_is_redrawn_from_its_json() {
         assert!(section.contains(point), "{point}: {text}");
         assert_ne!(section.contains("<figure>"), section.contains("<table"), "{point}");
     }
+    let (_, in_strong_mode) = page.split_once("writes; strong mode refused").unwrap();
+    assert!(in_strong_mode.split('.').next().unwrap().ends_with("and lost none"), "{text}");
     fs::write(
         folder.path().join("a.json"),
         read("a.json").replace("\"wifi\"", r#""<script>\u001b""#),

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::World;
 use super::attach::{NAMES, assert_restored, cluster, compare, ended, kill, number, plain};
+use super::measured::one_line;
 use crate::common::{eventually, finish, succeed};
 
 const BOTH_MODES: &str = "--consistency eventual,strong";
@@ -28,7 +29,7 @@ fn await_words(world: &World, words: &str, count: usize) {
 
 /// Returns the command's output on one line, and its runs.
 fn result(world: &mut World, code: i32) -> (String, Vec<Value>) {
-    let said = Vec::from_iter(ended(world, code).split_whitespace()).join(" ");
+    let said = one_line(&ended(world, code));
     let report: Value =
         serde_json::from_slice(&fs::read(world.folder.path().join("a.json")).unwrap()).unwrap();
     eprintln!("{said}");
@@ -195,7 +196,9 @@ fn a_second_cable_that_is_pulled_just_before_the_end_prolongs_the_run() {
     pull(&world, 1, &["cyd"], 8);
     let (said, runs) = result(&mut world, 0);
     let away = machines(&runs[0]).iter().filter(|it| it["cut_off"] != json!([]));
-    assert!(away.count() == 2 && said.contains("cuts of up to"), "{said}");
+    let longest = said.split("cuts of up to ").nth(1).and_then(|it| it.split(' ').next());
+    let is_second_cut = |seconds: &str| (7.5..11.0).contains(&seconds.parse().unwrap_or(0.0));
+    assert!(away.count() == 2 && longest.is_some_and(is_second_cut), "{said}");
 }
 
 /// Without a data directory, the machine returns with another identity.

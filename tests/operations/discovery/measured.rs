@@ -27,7 +27,7 @@ fn drop_arriving(world: &World, machine: &str, packets: &str) {
     )));
 }
 
-fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     Vec::from_iter(text.split_whitespace()).join(" ")
 }
 

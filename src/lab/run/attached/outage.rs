@@ -104,10 +104,10 @@ pub(super) fn overwritten_by_own_side(history: &History) -> BTreeSet<(usize, Sta
 
 impl Observations {
     /// Returns the records of the peer that lost the fewest others.
-    fn best_connected(&self) -> Option<(usize, &OutageRecords)> {
+    fn best_connected(&self) -> Option<&OutageRecords> {
         let lost = |it: &OutageRecords| BTreeSet::from_iter(it.silences.iter().map(|it| it.peer));
         let all = self.0.iter().map(|(peer, records)| (*peer, records));
-        all.min_by_key(|(peer, records)| (lost(records).len(), *peer != COORDINATOR))
+        all.min_by_key(|(peer, records)| (lost(records).len(), *peer != COORDINATOR)).map(|it| it.1)
     }
 
     /// Returns when the first packet passed between a silent peer and any other, in either direction. One pair alone can
@@ -131,7 +131,7 @@ impl Observations {
         ids: &[NodeId],
         seconds: f64,
     ) -> Option<Vec<(f64, Option<usize>)>> {
-        let (_, records) = self.best_connected()?;
+        let records = self.best_connected()?;
         let time = |at: Duration| rounded(at.as_secs_f64().min(seconds));
         for (machine, id) in machines.iter_mut().zip(ids) {
             // A machine that has returned with a new identity stays silent under its old one.

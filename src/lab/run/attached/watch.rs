@@ -347,30 +347,14 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
             load.outage.amend(&mut machines, &self.session.ids(), seconds).unwrap_or_else(|| {
                 self.primary_changes.iter().map(|(at, it)| (time(*at), *it)).collect()
             });
-        let has_converged = result.unfinished == 0;
-        for (peer, arrivals) in &history.arrivals_by_node {
-            let machine = &mut machines[*peer];
-            if point.cuts_network {
-                machine.cut_off = std::mem::take(&mut machine.down);
-            }
-            if has_converged {
-                machine.record_catch_up(&history.writes, arrivals, seconds);
-            }
+        for (peer, _) in history.arrivals_by_node.iter().filter(|_| point.cuts_network) {
+            machines[*peer].cut_off = std::mem::take(&mut machines[*peer].down);
         }
         let has_lost_conflict = |write: &Trace| {
             write.ack.is_some_and(|(_, stamp)| load.losers.contains(&(write.planned.key, stamp)))
         };
-        let mut timeline = FaultTimeline::new(
-            machines,
-            seconds,
-            &primaries,
-            (history, &load.reads),
-            has_lost_conflict,
-        );
-        if has_converged {
-            timeline.record_convergence(history);
-        }
-        timeline
+        let (records, has_converged) = ((history, &load.reads[..]), result.unfinished == 0);
+        FaultTimeline::new(machines, seconds, &primaries, records, has_lost_conflict, has_converged)
     }
 
     /// Returns the report's record of each peer that lost its link or was dropped from the session.
