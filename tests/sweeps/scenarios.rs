@@ -81,10 +81,11 @@ fn late_writes_of_a_retired_replica_raise_no_alarm() {
     assert_eq!(fault.map(|it| it.to_string()), None);
 }
 
-/// A key that was deleted in strong mode has an old value again, after a member that was away returns to a shard.
+/// Only the member that is away has a write, and the cluster deletes its key with no backlog. The write survives, as
+/// rule 2 of `docs/returning.md` says. The checker of partitioned clusters does not know that rule.
 #[test]
 #[ignore = "a known fault"]
-fn known_fault_a_returning_replica_revives_a_key_that_strong_mode_deleted() {
+fn known_fault_the_checker_rejects_a_write_that_survives_a_forgotten_delete() {
     let scenario = partitioned::Scenario::named("shards-orphans").unwrap();
     assert_eq!(scenario.run(910_002, None, None).fault, None);
 }
