@@ -1,7 +1,10 @@
 #!/usr/bin/env python3
 """Checks `compare --attach`, and the replay of `link test --save`, against a Redis client that times writes from outside.
 
-Needs root, iproute2 and nftables. Prints a Markdown table, whose terms docs/figures.md explains.
+Needs root, iproute2 and nftables. Prints a Markdown table of the median time from issue to all of five hosts. The client
+repeats the same 100 small or 45 large writes, and times their keyspace notifications, which includes its own way to and
+from the nodes. The hosts add 0 to 2 ms of delay, unless stated, and the large writes nearly fill the shared medium.
+The simulator leaves out the CPU time of nodes and client.
 """
 
 import argparse
