@@ -80,26 +80,37 @@ pub(super) fn judge_reads(
     reads.iter().flat_map(|(peer, reads)| reads.iter().map(|it| judge(*peer, it))).collect()
 }
 
-/// Returns the key and stamp of each write that a peer overwrote after it had got it, but before all had. Such a write is not
-/// discarded, although its push may still wait on a link that outlasts the cut, and then lose a conflict.
+/// Returns the key and stamp of each write that a peer overwrote after it had got it, but before all had, and before it
+/// met a write that beats it. Such a write is not discarded, although its push may still wait on a link that outlasts the
+/// cut, and then lose a conflict.
 pub(super) fn overwritten_by_own_side(history: &History) -> BTreeSet<(usize, Stamp)> {
     let arrivals =
-        BTreeMap::from_iter(history.arrivals_by_node.iter().map(|(node, at)| (node, at)));
+        BTreeMap::from_iter(history.arrivals_by_node.iter().map(|(node, at)| (*node, at)));
     let mut by_key = BTreeMap::<_, Vec<_>>::new();
-    for write in history.writes.iter().filter(|it| it.ack.is_some()) {
-        let issue = write.issued_at.map(|at| (write.planned.node, at));
+    for (index, write) in history.writes.iter().enumerate() {
+        let issue = write.ack.zip(write.issued_at).map(|((_, stamp), at)| (index, stamp, at));
         by_key.entry(write.planned.key).or_default().extend(issue);
     }
-    let overwritten = history.writes.iter().enumerate().filter_map(|(index, write)| {
-        let ((_, stamp), issued_at) = write.ack.zip(write.issued_at)?;
-        let overwrites = |(node, at): &(usize, Duration)| {
-            let arrived_at = arrivals.get(node).and_then(|all| all[index]);
-            arrived_at.is_some_and(|arrived_at| arrived_at.max(issued_at) < *at)
-                && write.reached_all_at.is_none_or(|reached_all_at| *at < reached_all_at)
-        };
-        by_key[&write.planned.key].iter().any(overwrites).then_some((write.planned.key, stamp))
-    });
-    overwritten.collect()
+    let mut overwritten = BTreeSet::new();
+    for (key, writes) in &by_key {
+        for &(index, stamp, issued_at) in writes {
+            let (mut overwritten_at, mut settled_at) =
+                (Duration::MAX, history.writes[index].reached_all_at.unwrap_or(Duration::MAX));
+            for &(other, other_stamp, at) in writes {
+                let arrived_at =
+                    arrivals.get(&history.writes[other].planned.node).and_then(|all| all[index]);
+                if arrived_at.is_some_and(|arrived_at| arrived_at.max(issued_at) < at) {
+                    overwritten_at = overwritten_at.min(at);
+                } else if other_stamp > stamp {
+                    let met =
+                        arrivals.values().filter_map(|all| Some(all[index]?.max(all[other]?)));
+                    settled_at = met.fold(settled_at, Duration::min);
+                }
+            }
+            overwritten.extend((overwritten_at < settled_at).then_some((*key, stamp)));
+        }
+    }
+    overwritten
 }
 
 impl Observations {
@@ -169,6 +180,20 @@ mod tests {
         let arrivals_by_node = vec![(0, own.into()), (1, other.into())];
         let history = History { writes: writes.into(), arrivals_by_node };
         assert_eq!(overwritten_by_own_side(&history), [(0, writes[0].ack.unwrap().1)].into());
+    }
+
+    /// Nodes 0 and 1 write a key while they are apart, and meet at 100 ms. Node 1 writes it again before node 2 is back.
+    #[test]
+    fn a_write_that_has_lost_stays_discarded_while_another_machine_is_away() {
+        let mut writes = [trace(0, 10, 11, 1), trace(0, 20, 21, 2), trace(0, 120, 121, 3)];
+        for (write, node) in writes.iter_mut().zip([0, 1, 1]) {
+            (write.planned.node, write.reached_all_at) = (node, Some(ms(200)));
+        }
+        let times = [[11, 100, 122], [100, 21, 121], [200, 200, 200]];
+        let arrivals_by_node =
+            times.map(|it| it.map(|at| Some(ms(at))).into()).into_iter().enumerate().collect();
+        let history = History { writes: writes.into(), arrivals_by_node };
+        assert_eq!(overwritten_by_own_side(&history), [(0, writes[1].ack.unwrap().1)].into());
     }
 
     /// Write 0 lasts from 0 to 10 ms, write 1 from 5 to 20, and write 2 from 30 to 40.
