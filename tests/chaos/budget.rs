@@ -5,7 +5,9 @@ use std::time::Duration;
 use crate::common::{NodeProcess, Reply, eventually};
 use crate::sealed;
 use crate::site::Site;
-use crate::space::{SHARDS, STRONG, TAKES, add, await_refusal, await_writes, fill, refusal, start};
+use crate::space::{
+    SHARDS, STRONG, TAKES, add, await_refusal, await_snapshot, await_writes, fill, refusal, start,
+};
 
 /// Writes `count` values of `value_bytes` to `key_count` keys, from four clients. None may be refused.
 fn overwrite(node: &NodeProcess, key_count: usize, value_bytes: usize, count: usize) {
@@ -217,7 +219,8 @@ fn one_value_overfills(size: usize, flags: &[&str]) {
         assert!(why.starts_with("MISCONF") && why.contains("a write of"), "{why}");
         assert_eq!(add(&nodes[0], 0), "OK");
 
-        // A short request does not show how much it adds.
+        // A short request does not show how much it adds. A voter whose snapshot lags has no room for its records.
+        (0..size).for_each(|index| await_snapshot(&site, index));
         let length = Reply::Integer(5 << 20);
         assert_eq!(nodes[0].ask(&["SETRANGE", "large", &((5 << 20) - 1).to_string(), "."]), length);
         nodes[0].end();

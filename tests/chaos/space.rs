@@ -54,13 +54,18 @@ fn add_much(node: &NodeProcess) {
 
 /// Lets another program take all but 3 MB. It first waits for a snapshot that is due, which would free more afterwards.
 fn leave_little(site: &Site, index: usize) {
+    await_snapshot(site, index);
+    site.fill(index);
+    site.free(index, 3 << 20);
+}
+
+/// Waits for the snapshot that a node may have due.
+pub(crate) fn await_snapshot(site: &Site, index: usize) {
     std::thread::sleep(REFUSED_FOR);
     eventually("the snapshot to end", || {
         let mut files = std::fs::read_dir(site.data(index)).expect("a folder of ours").flatten();
         files.all(|it| it.path().extension().is_none_or(|it| it != "new")).then_some(())
     });
-    site.fill(index);
-    site.free(index, 3 << 20);
 }
 
 /// Adds keys until they are refused for good, and returns why.
