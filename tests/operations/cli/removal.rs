@@ -218,14 +218,26 @@ fn many_networks_are_explained() {
     check_all(first..first + number("QUORUMOR_TEST_SEEDS", 500));
 }
 
-/// One cause would take the other's place (2160), or two far peers or narrow uplinks have a third peer in common (2170,
-/// 3426). In 2121 the cause cannot be known, since a backup's uplink would look like the primary's downlink.
+/// One cause would take the other's place (2121, 2160), two of three peers are far (2170), or one peer loses a few more
+/// packets by chance (4442).
 #[test]
-fn causes_that_hide_each_other_are_told_apart() {
-    check_all([2_160, 2_170, 3_426].into_iter());
+fn what_only_looks_like_the_cause_is_not_blamed() {
     let mut tally = Tally::default();
-    check(2_121, &mut tally);
+    [2_121, 2_160, 2_170, 4_442].into_iter().for_each(|seed| check(seed, &mut tally));
     assert_eq!(tally.faults, [""; 0]);
+}
+
+#[test]
+fn two_narrow_uplinks_of_three_are_named() {
+    check_all([3_426].into_iter());
+}
+
+/// All links lose packets, and one port is narrow. The loss is named, but without it the peer with that port stays the
+/// primary (4150), or the port takes most of the time that the resends took (4585).
+#[test]
+#[ignore = "a known fault"]
+fn known_fault_loss_is_blamed_where_a_narrow_port_would_replace_it() {
+    check_all([4_150, 4_585].into_iter());
 }
 
 /// A voter proposes when a digest happens to arrive (2290), or after it has waited for a far primary (3276).

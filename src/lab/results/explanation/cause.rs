@@ -20,6 +20,9 @@ use crate::lab::results::result::rounded;
 const MEDIAN_GAIN_MIN: f64 = 0.4;
 const TAIL_GAIN_MIN: f64 = 0.6;
 
+/// Distance also slows the stripes among other peers, which its estimated gain leaves out. So less of that is needed.
+const DISTANCE_GAIN_MIN: f64 = 0.28;
+
 /// A suspect is left out if the others gain this fraction of what all gain together.
 const NEEDED_GAIN: f64 = 0.8;
 
@@ -37,7 +40,7 @@ const DIFFERS_FACTOR: f64 = 2.0;
 const DIFFERS_MS: f64 = 1.0;
 
 /// The fewest lost packets by which a peer is judged.
-const LOST_PACKETS_MIN: f64 = 8.0;
+const LOST_PACKETS_MIN: f64 = 16.0;
 
 /// A peer is busy if it is stalled for this fraction of the time more than is usual.
 const STALLED_SHARE_MIN: f64 = 0.2;
@@ -124,7 +127,9 @@ impl Cause {
         weights.sort_by(|one, other| one.1.total_cmp(&other.1));
         let finished = writes.iter().filter(|it| it.critical().ms.is_finite()).count();
         let tail = 0.99 * finished as f64 / writes.len() as f64;
-        for (fraction, gain_min) in [(0.5, MEDIAN_GAIN_MIN), (tail, TAIL_GAIN_MIN)] {
+        let is_only_distance = suspects.iter().all(|it| it.kind == CauseKind::Distance);
+        let median_gain_min = if is_only_distance { DISTANCE_GAIN_MIN } else { MEDIAN_GAIN_MIN };
+        for (fraction, gain_min) in [(0.5, median_gain_min), (tail, TAIL_GAIN_MIN)] {
             let whole_ms = time_without(&vec![false; suspects.len()], fraction);
             let gain = |removed: &[bool]| 1.0 - time_without(removed, fraction) / whole_ms;
             let mut removed = vec![true; suspects.len()];
