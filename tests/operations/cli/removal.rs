@@ -232,12 +232,12 @@ fn two_narrow_uplinks_of_three_are_named() {
     check_all([3_426].into_iter());
 }
 
-/// All links lose packets, and one port is narrow. The loss is named, but without it the peer with that port stays the
-/// primary (4150), or the port takes most of the time that the resends took (4585).
+/// A real cause is named, but a narrow port takes its place once it is removed: the peer with that port then stays the
+/// primary (4150, 5211), or the port takes most of the time that resends took (4585).
 #[test]
 #[ignore = "a known fault"]
-fn known_fault_loss_is_blamed_where_a_narrow_port_would_replace_it() {
-    check_all([4_150, 4_585].into_iter());
+fn known_fault_a_cause_is_blamed_that_a_narrow_port_would_replace() {
+    check_all([4_150, 4_585, 5_211].into_iter());
 }
 
 /// A voter proposes when a digest happens to arrive (2290), or after it has waited for a far primary (3276).
