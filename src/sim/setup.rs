@@ -13,7 +13,7 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::overlay::Overlay;
-use crate::protocol::model::level::{LEVEL_29, LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_30, LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::model::time::{Time, WallTime};
 #[cfg(test)]
 use crate::protocol::shard::InjectedBug;
@@ -27,7 +27,7 @@ const OLDEST_LEVEL_ONE_IN: u64 = 16;
 const PREVIOUS_LEVEL_ONE_IN: u64 = 4;
 
 /// The previous release's wire level, at which a cluster runs while it is upgraded to this build.
-pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_29;
+pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_30;
 
 /// One trial in this many has the default backlog size. The others have a size of 0, so that a retired member must
 /// resync when it returns.
@@ -185,7 +185,7 @@ impl Setup {
         let (node, error) = (rng.usize(..plan.nodes), rng.i64(100..CLOCK_ERROR_MILLISECONDS_MAX));
         let error = if rng.u8(..3) == 0 { error } else { -error };
         let has_virtual_machine =
-            self.is_always_strong && self.level >= LEVEL_29 && matches!(plan.seed % 8, 0 | 3 | 4);
+            self.is_always_strong && self.level >= LEVEL_30 && matches!(plan.seed % 8, 0 | 3 | 4);
         let paused_node =
             |(_, act): &(_, Act)| if let Act::Pause(node) = act { Some(*node) } else { None };
         self.virtual_machine_node =

@@ -32,5 +32,8 @@ pub(crate) const LEVEL_29: u8 = 29;
 /// The level of 0.11.0. It adds the traces of `compare --attach`.
 pub(crate) const LEVEL_30: u8 = 30;
 
+/// The level of 0.12.0. It adds reports of clocks, capped starts of TTLs, and the query for a member's clients.
+pub(crate) const LEVEL_31: u8 = 31;
+
 /// The highest level of this build.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_30;
+pub(crate) const LEVEL_MAX: u8 = LEVEL_31;

@@ -20,8 +20,8 @@ use tempfile::TempDir;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 /// The highest levels of the previous release and of this build.
-const OLD_LEVEL: u8 = 29;
-const NEW_LEVEL: u8 = 30;
+const OLD_LEVEL: u8 = 30;
+const NEW_LEVEL: u8 = 31;
 const OLD: (u8, u8) = (21, OLD_LEVEL);
 const NEW: (u8, u8) = (21, NEW_LEVEL);
 
