@@ -36,7 +36,7 @@ const APPLICATIONS: [(&str, &str, [Outcome; 4]); 10] = [
     ("Flask-Limiter", "flask_limits.py", [Works, Works, OVER_LIMIT, OVER_LIMIT]),
     ("rate-limiter-flexible", "rate_limiter.js", [Works, Works, NeedsStrong, OVER_LIMIT]),
     ("redis-py `Lock`", "redis_py_lock.py", [Works, Works, NeedsStrong, TWO_HOLDERS]),
-    ("redlock", "redlock.js", [Works, Works, TWO_HOLDERS, TWO_HOLDERS]),
+    ("redlock", "redlock.js", [Works, Works, NeedsStrong, TWO_HOLDERS]),
     ("socket.io Redis adapter", "socket_io.js", [Works, Works, Works, Works]),
 ];
 

@@ -1,4 +1,5 @@
-//! Lua scripts: a loaded script is known at every node, and every replica meters a script alike.
+//! Lua scripts: a loaded script is known at every node, every replica meters a script alike, and only strong mode
+//! lets one write after a read.
 
 #[cfg(unix)]
 use rustix::process::Signal;
@@ -9,7 +10,8 @@ use crate::harness::Setup;
 everywhere!(
     a_loaded_script_is_known_at_every_node,
     a_flush_reaches_every_node,
-    a_script_is_metered
+    a_script_is_metered,
+    a_script_that_checks_and_then_sets_needs_strong_mode
 );
 
 fn load(node: &NodeProcess, source: &str) -> String {
@@ -65,7 +67,7 @@ fn a_flush_reaches_every_node(setup: Setup) {
 
 /// The jobs differ only in bytes that Lua does not hash. The unit tests have the full sizes, and more cases.
 fn a_script_is_metered(setup: Setup) {
-    let fleet = setup.start(3, &[]);
+    let fleet = setup.start(3, &["--conditional-writes=local"]);
     let job = |id| format!(r#"{{"id":"{id:05}","data":"{}"}}"#, "x".repeat(490));
     let jobs: Vec<_> = (0..2_000).map(job).collect();
     for some in jobs.chunks(200) {
@@ -90,6 +92,33 @@ fn a_script_is_metered(setup: Setup) {
             eventually("our own error text", || {
                 node.ask(&problem).text().ends_with("the text is not valid JSON").then_some(())
             });
+        }
+    }
+}
+
+/// With `--shards`, one of the four nodes forwards the script.
+fn a_script_that_checks_and_then_sets_needs_strong_mode(setup: Setup) {
+    const LOCK: &str = "redis.call('incr', KEYS[2]) if redis.call('exists', KEYS[1]) == 1 then return 0 end \
+                        redis.pcall('set', KEYS[1], 'me') return 1";
+    let fleet = setup.start(4, &[]);
+    let lock = format!("EVAL \"{LOCK}\" 2 {{a}}lock {{a}}tries");
+    for node in &fleet.nodes {
+        let lines =
+            ["DEL {a}lock {a}tries", &lock, "MULTI", &lock, "EXEC", "MGET {a}lock {a}tries"];
+        let replies = pipeline(&mut node.client(), &lines);
+        if setup.is_strong {
+            assert_eq!(replies[1..], ["1", "OK", "QUEUED", "0", "me 2"]);
+        } else {
+            let refusal = "NEEDSSTRONG 'SET' after 'EXISTS' in a script";
+            assert!(replies[1].starts_with(refusal) && replies[4] == replies[1], "{replies:?}");
+            assert_eq!(replies[5], "nil nil");
+        }
+    }
+    if !setup.is_strong {
+        for node in &fleet.nodes {
+            let lock = lock.replace("{a}", &format!("{{a}}{}", node.name()));
+            let lines = ["CONFIG SET conditional-writes local", &lock];
+            assert_eq!(pipeline(&mut node.client(), &lines), ["OK", "1"]);
         }
     }
 }

@@ -106,6 +106,9 @@ pub(super) enum Abort {
     /// The meter's estimate is too high. No client sees this error, because the script restarts in an exact pass.
     #[error("ERR the script exceeded its estimate")]
     Estimate,
+    /// Eventual mode refuses one of the script's commands. Clients get the text that was given to `Budget::refuse`.
+    #[error("NEEDSSTRONG")]
+    NeedsStrong,
 }
 
 /// An error that a script can catch, and whose text begins with its own Redis error code, such as `WRONGTYPE`. The text
@@ -187,6 +190,8 @@ pub(super) struct Budget {
     /// The heap size at which garbage is collected next.
     next_collection_bytes: Cell<usize>,
     abort_reason: Cell<Option<Abort>>,
+    /// The error text for `Abort::NeedsStrong`.
+    refusal: Cell<String>,
 }
 
 impl Budget {
@@ -254,6 +259,17 @@ impl Budget {
     pub(super) fn abort(&self, reason: Abort) -> Error {
         self.abort_reason.set(self.abort_reason.get().or(Some(reason)));
         Error::external(reason)
+    }
+
+    /// Stops the script because eventual mode refuses a command, and returns the error to raise.
+    pub(super) fn refuse(&self, text: String) -> Error {
+        self.refusal.set(text);
+        self.abort(Abort::NeedsStrong)
+    }
+
+    /// Takes the text that was given to `refuse`.
+    pub(super) fn take_refusal(&self) -> String {
+        self.refusal.take()
     }
 
     /// Adds `work` to the charges. Fails if the budget is used up or the run was stopped, so `charge(0)` only checks

@@ -3,6 +3,10 @@
 //! `Host` executes the commands that a script calls. It charges each to the script's budget as *work*, whose unit is
 //! about one Lua instruction. `Budget::charge` applies at every wire level. `Budget::charge_metered` adds the charges
 //! that came with level 22, and does nothing below that level.
+//!
+//! In eventual mode, a script that reads a value and then writes is a conditional write: two nodes could read different
+//! values, and both decide to write. It is refused like `SET NX`. A refusal aborts the script, so that `pcall` cannot
+//! keep the writes before it. The log never runs a script in eventual mode, so this rule has no wire level.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,7 +18,7 @@ use super::portable::StringArgument;
 use super::{Invocation, convert, lazy, sha1_hex};
 use crate::protocol::command::direct::keys::database_at;
 use crate::protocol::command::operation::{
-    Answer, Execution, Keys, Mode, Operation, Refused, StableRng,
+    Answer, Execution, Keys, Mode, Operation, Refused, StableRng, Why,
 };
 use crate::protocol::command::parse::{
     Arguments, Call, CommandError, CommandRequest, Flags, Refusal, Span, Verb,
@@ -94,6 +98,13 @@ const LINEAR: &[&str] = &[
     "zunionstore",
 ];
 
+/// The read commands that return no key's value, and so do not keep a script from writing in eventual mode.
+const VALUELESS_READS: [&str; 8] =
+    ["dbsize", "expiretime", "keys", "pexpiretime", "pttl", "randomkey", "scan", "ttl"];
+
+/// The write commands that eventual mode allows, and that return a value which they have not written.
+const WRITES_THAT_READ: [&str; 2] = ["getex", "sort"];
+
 /// Executes the Redis commands that one run of a script calls.
 pub(super) struct Host<'h, 'd> {
     cx: &'h mut Execution<'d>,
@@ -101,6 +112,8 @@ pub(super) struct Host<'h, 'd> {
     budget: &'h Budget,
     /// Whether the script has called a write command.
     has_written: bool,
+    /// In eventual mode, the name of the first command with which the script has read a key's value.
+    first_read: Option<&'static str>,
     /// The memory that the run's published messages take outside the interpreter.
     published_bytes: usize,
     /// The buffers for a command's arguments, which are reused: their bytes, and the range of each.
@@ -140,6 +153,7 @@ impl<'h, 'd> Host<'h, 'd> {
             invocation,
             budget,
             has_written: false,
+            first_read: None,
             published_bytes: 0,
             argument_buffers: (Vec::with_capacity(512), Vec::with_capacity(16)),
         }
@@ -286,14 +300,11 @@ impl<'h, 'd> Host<'h, 'd> {
     /// Executes a command on keys. A command that may do much more work than its reply's size suggests is charged for
     /// that work first.
     fn execute_on_keys(&mut self, call: &Call<'_, '_>, step: &Step<'_>) -> mlua::Result<Answer> {
+        if self.cx.mode() == Mode::Eventual {
+            self.check_in_eventual_mode(call, step)?;
+        }
         let (cx, name) = (&mut *self.cx, call.command.name);
-        let describe_command =
-            || format!("'{}' in a script", name.to_ascii_uppercase().replace('|', " "));
-        if cx.mode() == Mode::Eventual
-            && let Some(text) = step.refusal_text(cx.context.decides_locally, describe_command)
-        {
-            return Ok(error_reply(&text));
-        } else if step.spans_database() {
+        if step.spans_database() {
             if cx.context.slots.is_some() {
                 return Ok(error_reply(
                     "ERR a script runs in one shard, so it cannot call commands on the whole database",
@@ -319,6 +330,30 @@ impl<'h, 'd> Host<'h, 'd> {
             }
             step => step.perform(cx),
         })
+    }
+
+    /// Aborts the script if eventual mode refuses this command, by itself or as a write after a read. The command's
+    /// flags decide, so a `DEL` of a missing key is a write too.
+    fn check_in_eventual_mode(&mut self, call: &Call<'_, '_>, step: &Step<'_>) -> mlua::Result<()> {
+        let (name, is_write) = (call.command.name, call.command.flags.has(Flags::WRITE));
+        let quoted = |name: &str| format!("'{}'", name.to_ascii_uppercase().replace('|', " "));
+        let decides_locally = self.cx.context.decides_locally;
+        let write_after_read = || {
+            let read = self.first_read.filter(|_| is_write && !decides_locally)?;
+            let command = format!("{} after {} in a script", quoted(name), quoted(read));
+            Some(Why::Condition.refusal(&command))
+        };
+        let refusal = step.refusal_text(decides_locally, || quoted(name) + " in a script");
+        if let Some(text) = refusal.or_else(write_after_read) {
+            return Err(self.budget.refuse(text));
+        }
+        let reads_value = if is_write {
+            WRITES_THAT_READ.contains(&name)
+        } else {
+            !VALUELESS_READS.contains(&name)
+        };
+        self.first_read = self.first_read.or(reads_value.then_some(name));
+        Ok(())
     }
 
     /// Charges the budget for a command whose work grows with the size of its keys.

@@ -189,7 +189,7 @@ impl<'a> Invocation<'a> {
     }
 
     /// Runs the script. As in Redis, writes before an error are kept. A script writes nothing if it exceeds a limit, or
-    /// if it fails because a command needs strong mode.
+    /// if eventual mode refuses one of its commands.
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
         // A script's `SELECT` and `redis.setresp` must not outlast it.
         let context = cx.context;

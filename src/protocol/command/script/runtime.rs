@@ -464,11 +464,18 @@ impl Runtime {
         if is_out_of_memory(&error) {
             self.budget.abort(Abort::Memory);
         }
-        if let Some(reason) = self.budget.abort_reason() {
-            return ScriptResult::Aborted(reason);
-        }
+        let error = match self.budget.abort_reason() {
+            None => error,
+            // Unlike a limit, a refusal does not depend on the interpreter, so the script need not run again.
+            Some(Abort::NeedsStrong) => {
+                let refusal = CodedError(self.budget.take_refusal().into_bytes());
+                Value::Error(Box::new(Error::external(refusal)))
+            }
+            Some(reason) => return ScriptResult::Aborted(reason),
+        };
         cx.script_work += self.budget.reproducible_work();
         let text = self.error_reply_text(&error, invocation.sha);
+        // A script can also raise this code itself. Stored logs were applied with the same test, so it must stay.
         if text.starts_with(b"NEEDSSTRONG") {
             ScriptResult::NeedsStrong(Answer::Misread(text))
         } else {
@@ -548,9 +555,9 @@ impl Runtime {
 
     /// Prepares a reused interpreter for its next run. Returns `None` if it is not worth keeping.
     fn recycle(mut self) -> Option<Self> {
-        // An aborted run may have left the interpreter's stacks enlarged. A later script would then overflow them at a
-        // different point than on other replicas, so drop the interpreter.
-        if self.budget.abort_reason().is_some() {
+        // A run that has reached a limit may have left the interpreter's stacks enlarged. A later script would then
+        // overflow them at a different point than on other replicas, so drop the interpreter.
+        if self.budget.abort_reason().is_some_and(|reason| reason != Abort::NeedsStrong) {
             return None;
         }
         if self.lua.used_memory()

@@ -1,5 +1,6 @@
 //! Tests of the Lua sandbox, its limits, and a script's view of its own writes.
 
+mod eventual;
 mod metered;
 mod portable;
 
@@ -19,11 +20,19 @@ struct Replica {
     cells_written: u64,
     /// The wire level at which tasks are encoded.
     level: u8,
+    /// Whether eventual mode runs conditional writes too.
+    decides_locally: bool,
 }
 
 impl Replica {
     fn new(mode: Mode) -> Self {
-        Self { store: Store::new(1), mode, cells_written: 0, level: LEVEL_MAX }
+        Self {
+            store: Store::new(1),
+            mode,
+            cells_written: 0,
+            level: LEVEL_MAX,
+            decides_locally: true,
+        }
     }
 
     fn at_level(level: u8) -> Self {
@@ -42,9 +51,8 @@ impl Replica {
             .unwrap()
             .unwrap();
         let is_out_of_memory = false;
-        // `decides_locally` lets eventual mode run conditional writes too.
-        let bytes = Task::new(Context { decides_locally: true, ..Context::default() }, step)
-            .encode_at(self.level, is_out_of_memory);
+        let context = Context { decides_locally: self.decides_locally, ..Context::default() };
+        let bytes = Task::new(context, step).encode_at(self.level, is_out_of_memory);
         let before = self.store.fingerprint();
         let performed = Task::decode(&bytes).unwrap().execute(
             &self.store,
