@@ -490,6 +490,8 @@ fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
     Ok(StartOptions {
         consistency: settings.consistency,
         initial_voters: settings.voters.is_none().then_some(INITIAL_VOTERS),
+        peer_hosts: settings.peer.iter().flatten().map(|it| (it.host.clone(), it.port)).collect(),
+        is_invited: settings.data_directory().is_some_and(crate::embed::joined::was_invited),
         advertise: advertised_address(settings)?,
         clock: settings.clock.unwrap_or_default(),
         second_secret: second_secret(settings)?,

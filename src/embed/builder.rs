@@ -221,6 +221,9 @@ impl Builder {
         let peers = self.parsed_peers().map_err(Error::Invalid)?;
         let options = StartOptions {
             consistency: self.consistency,
+            peer_hosts: peers.clone(),
+            is_invited: matches!(self.enrollment, Some(Enrollment::Join(_)))
+                || self.data_dir.as_deref().is_some_and(super::joined::was_invited),
             merge: self.allows_merge,
             clock: self.clock.unwrap_or_default(),
             initial_voters: self.voters.is_none().then_some(INITIAL_VOTERS),

@@ -183,7 +183,8 @@ impl Db {
     /// Waits until the node has caught up and, in strong mode, reaches a quorum. In a partitioned cluster
     /// every shard must answer.
     ///
-    /// A new node without links first waits for peers to discover it: 3 s with a data directory, 8 s without.
+    /// A new node without links first waits for peers to discover it: 3 s with a data directory, 8 s without. An empty
+    /// node with [`peer`](Builder::peer) or [`join`](Builder::join) is not ready until it has reached another node.
     ///
     /// # Errors
     /// [`Error::Timeout`] with the reason why the node is not ready.
@@ -310,7 +311,7 @@ impl Db {
             return size.err().map(|error| error.to_string());
         }
         reason.or_else(|| match self.node().status().strong.missing_to_start {
-            0 => None,
+            0 => node.waits_to_begin().map(|what| format!("it waits for {what}")),
             missing => Some(format!("strong mode waits for more members ({missing} missing)")),
         })
     }

@@ -27,6 +27,9 @@ pub(crate) const CODE_LIFETIME_MAX: Duration = Duration::from_secs(2 * 3600);
 /// How many times the LAN is searched for the inviter. Each search takes about 2 s.
 const LAN_SEARCHES_MAX: usize = 3;
 
+/// How the settings file of an invited node begins.
+const JOINED_HEADING: &str = "# The settings of the cluster that was joined";
+
 /// The payload of an invitation, encoded as MessagePack with field names.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct InvitationPayload {
@@ -151,7 +154,12 @@ pub(crate) async fn redeem(
 /// Returns the comment line that begins the settings file. It names `code`, so that a restart with the same code
 /// recognizes it as already redeemed.
 pub(crate) fn code_heading(code: Code) -> String {
-    format!("# The settings of the cluster that was joined with {code}.\n")
+    format!("{JOINED_HEADING} with {code}.\n")
+}
+
+/// Whether a directory got its secret from an invitation.
+pub(crate) fn was_invited(data: &Path) -> bool {
+    JoinFiles::JOINED.has_line(data, JOINED_HEADING)
 }
 
 /// Formats (name, value) settings and a layout as TOML.

@@ -1,7 +1,8 @@
 //! Sends a `Client`'s operations to one member.
 //!
-//! A member is *loading* while a read could miss keys: it does not know the mode yet, is far behind its peers, or has
-//! not caught up since its start. At a loading member in this process, all operations but a plain `SET` wait.
+//! A member is *loading* while a read could miss keys: it has met no peer yet, does not know the mode, is far behind
+//! its peers, or has not caught up since its start. At a loading member in this process, all operations but a plain
+//! `SET` wait.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -36,10 +37,6 @@ pub(super) struct MemberHandle {
     location: Location,
     /// Set once the node has caught up after its start. From then on, `is_behind_since_start` takes no lock.
     has_caught_up: AtomicBool,
-    /// Whether the node had no keys when this handle was created. If such a node expects peers, reads wait for its
-    /// first link. They wait even if the node has keys by now: those keys can only be its own writes, so it still has
-    /// none of the cluster's data.
-    was_empty_at_start: bool,
     /// The writes made through this handle, for `Db::wait_replicated`.
     pub(super) writes: Mutex<Writes>,
 }
@@ -77,14 +74,7 @@ type AnswerAndWrite = (Answer, Option<(Stamp, Dot)>);
 
 impl MemberHandle {
     pub(super) fn new(node: Node, location: Location) -> Self {
-        let was_empty_at_start = node.enter().shard().store().keys_live() == 0;
-        Self {
-            node,
-            location,
-            was_empty_at_start,
-            has_caught_up: AtomicBool::new(false),
-            writes: Mutex::default(),
-        }
+        Self { node, location, has_caught_up: AtomicBool::new(false), writes: Mutex::default() }
     }
 
     /// Executes an operation in this process or at the remote member.
@@ -134,7 +124,12 @@ impl MemberHandle {
                 return self.execute_now(operation).await;
             }
             if waiting_since.get_or_insert_with(Instant::now).elapsed() >= LOADING_WAIT_MAX {
-                return Err(Error::Loading);
+                return Err(match self.node.router().state().service {
+                    ServiceState::Wait(Wait::FirstPeer) => {
+                        Error::of_failure(diagnosis::first_peer_failure(self.node.admin()))
+                    }
+                    _ => Error::Loading,
+                });
             }
             task::sleep(POLL_INTERVAL).await;
         }
@@ -173,7 +168,7 @@ impl MemberHandle {
     /// Whether the node's data is complete enough for a read.
     pub(super) fn is_loaded(&self) -> bool {
         match self.node.router().state().admit(Need::Value) {
-            ServiceState::Wait(Wait::UnknownMode | Wait::CatchUp) => false,
+            ServiceState::Wait(Wait::FirstPeer | Wait::UnknownMode | Wait::CatchUp) => false,
             // If the node answers reads from its own copy, as in eventual mode without shards, even a small lag can
             // hide keys. In all other cases the home replica's lag does not affect the answer.
             _ => !self.node.home().is_local() || !self.is_behind_since_start(),
@@ -190,11 +185,9 @@ impl MemberHandle {
         let (now, expects_peers) = (self.node.now(), self.node.config().expects_peers);
         let guard = self.node.enter();
         // A node that has met no peer yet (`Alone`), or is still connecting to some (`Linking`), cannot tell what it
-        // lacks. If it expects peers, it counts as behind while it has no keys to serve. A node that started empty and
-        // is still `Alone` counts as behind even with keys, because they are only its own writes.
+        // lacks. If it expects peers, it counts as behind while it has no keys to serve.
         match guard.shard().unready_reason(now) {
             Some(Unready::Behind) => true,
-            Some(Unready::Alone) if self.was_empty_at_start => expects_peers,
             Some(Unready::Alone | Unready::Linking) => {
                 expects_peers && guard.shard().store().keys_live() == 0
             }

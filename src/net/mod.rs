@@ -123,6 +123,7 @@ pub(crate) use hello::check_name;
 pub use identity::{IdentityError, NodeIdentity, Secret, read_private};
 pub(crate) use link_failure::LinkFailure;
 pub(crate) use relay::RelayedPeer;
+pub(crate) use resolve::lookup;
 pub use socket::DatagramCount;
 pub(crate) use trial::Trial;
 pub(crate) use unlinked::UnlinkedPeer;

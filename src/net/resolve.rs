@@ -104,7 +104,7 @@ impl Net {
 }
 
 /// The addresses of `host` that a socket bound to `local` can use; at least one. Blocks.
-pub(super) fn lookup(host: &str, port: u16, local: SocketAddr) -> io::Result<BTreeSet<SocketAddr>> {
+pub(crate) fn lookup(host: &str, port: u16, local: SocketAddr) -> io::Result<BTreeSet<SocketAddr>> {
     let usable = (host, port).to_socket_addrs()?.filter(|it| local.is_ipv6() || it.is_ipv4());
     // Sorting before truncating keeps the result stable under round-robin DNS.
     let sorted: BTreeSet<_> = usable.collect();

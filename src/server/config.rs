@@ -2,6 +2,7 @@
 
 pub(crate) mod error;
 pub(crate) mod options;
+pub(crate) mod referral;
 pub(crate) mod setup;
 
 use std::fmt;

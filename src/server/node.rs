@@ -16,6 +16,7 @@ use super::admin::{Admin, Procedures, absence};
 use super::config::NodeConfig;
 use super::config::error::StartError;
 use super::config::options::StartOptions;
+use super::config::referral;
 use super::config::setup::{self, random, shard_config};
 use super::host::Host;
 use super::measure::probes::Probes;
@@ -113,6 +114,7 @@ impl Node {
         let config = NodeConfig { consistency, expects_peers, ..config };
         check_secret(&config, &cluster_record)?;
         let levels = setup::supported_levels(&options)?;
+        let referral = referral::find(&config, &options).await;
         // Load the shards, and note what the network layer must know to accept or refuse links.
         let Loaded { config, layout, home: mut shard, data_shards, storage } =
             load_shards(config, options.layout).await?;
@@ -125,7 +127,7 @@ impl Node {
         shard.use_clock(options.clock);
         setup::apply_levels(&mut shard, levels)?;
         let level = shard.wire_level();
-        let launch = setup::launch(&config, &options, layout)?;
+        let launch = setup::launch(&config, &options, layout, referral)?;
         // Build the parts, lowest first. Only the router and the procedures differ between the layouts.
         let host = Host::new(config, layout, options.overlay.clone(), levels, clock_zero);
         let host = Arc::new(host.map_err(StartError::Random)?);

@@ -484,6 +484,7 @@ impl HostContext<'_> {
         Launch {
             site: Site { address, directory: self.plan.has_disks().then_some(node_index as u64) },
             started_at: None,
+            referral: None,
             consistency_flag: self.home_consistency_flag(),
             initial_voter_count: self.setup.layout.map(|layout| layout.replicas()),
             is_data_shard: false,

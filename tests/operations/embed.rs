@@ -291,12 +291,22 @@ fn a_delete_that_loses_to_a_concurrent_write_is_an_update() {
 }
 
 #[test]
-fn a_write_does_not_let_a_node_that_has_met_no_peer_answer_reads() {
+fn an_empty_node_serves_only_after_its_first_peer_or_a_request_for_eventual_mode() {
     let silent = UdpSocket::bind(any_port()).unwrap();
+    let is_explained = |error: Option<Error>| matches!(error, Some(Error::Unavailable(text)) if text.contains("none of its peers"));
     run(async {
-        let db = Db::builder("new").peer(silent.local_addr().unwrap()).start().await.unwrap();
-        db.set("presence:new", "here").await.unwrap();
-        assert!(future::poll_once(db.get("presence:other")).await.is_none());
+        let builder = Db::builder("new").peer(silent.local_addr().unwrap());
+        let (db, alone) = (builder.clone().start().await.unwrap(), builder.start().await.unwrap());
+        let (write, read) = future::zip(db.set("k", "lost"), db.get("k")).await;
+        assert!(is_explained(write.err()) && is_explained(read.err()));
+        // By now, a node without peers would take itself for the first of its cluster.
+        let unready = db.wait_ready(Duration::from_secs(4)).await;
+        assert!(matches!(unready, Err(Error::Timeout(text)) if text.contains("none of its peers")));
+        alone.switch_mode(Mode::Eventual).await.unwrap();
+        alone.set("k", "kept").await.unwrap();
+        db.node().dial(alone.peer_address());
+        db.wait_ready(PATIENCE).await.unwrap();
+        assert_eq!(db.get("k").await.unwrap(), Some(bytes("kept")));
     });
 }
 

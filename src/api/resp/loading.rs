@@ -1,9 +1,10 @@
-//! Decides whether the Redis listener executes a request now, makes it wait, or refuses it with `-LOADING`.
+//! Decides whether the Redis listener executes a request now, makes it wait, or refuses it.
 //!
 //! | Situation | Affected requests | What happens |
 //! |---|---|---|
-//! | The node is catching up | Those that need a key's value | They wait for up to 1 s, and are then refused |
+//! | The node is catching up | Those that need a key's value | They wait for up to 1 s, and then get `-LOADING` |
 //! | The node does not know the mode yet | The same, except stale reads | They wait |
+//! | The node is empty and has met no peer | All on keys | They wait for up to 5 s, and then get `-NOQUORUM` |
 //! | The disk is far behind | Writes that may add data | They wait |
 //!
 //! A waiting request is *held*: it stays in the connection's input buffer and is retried, so it keeps its order and
@@ -16,13 +17,9 @@ use super::clients::ClientHandle;
 use super::command::{Command, Flags, Verb};
 use crate::protocol::model::replica_state::Need;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
+use crate::server::admin::{Admin, diagnosis};
 use crate::server::requests::batch::Batch;
 use crate::storage::Pressure;
-
-/// Returns the error text. It starts with Redis' `LOADING` code, on which client libraries retry.
-pub(super) fn loading_error() -> String {
-    format!("LOADING this node waits for {}", Wait::CatchUp)
-}
 
 /// How often a held request is tried again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -30,6 +27,9 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a connection is held during a catch-up before its requests are refused: below the usual timeouts of
 /// clients.
 const HOLD_MAX: Duration = Duration::from_secs(1);
+
+/// How long a connection is held while the node waits for its first peer: as long as a shard holds a request.
+const FIRST_PEER_HOLD_MAX: Duration = Duration::from_secs(5);
 
 /// What the connection does with a request now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -40,10 +40,11 @@ pub(super) enum GateDecision {
     Refuse,
 }
 
-/// Tracks how long one connection has been held while the node catches up.
+/// Tracks how long one connection has been held.
 #[derive(Debug, Default)]
 pub(super) struct LoadingGate {
-    held_since: Option<Instant>,
+    /// What the connection waits for, and since when.
+    held_since: Option<(Wait, Instant)>,
     /// The decision on the last request.
     last_decision: GateDecision,
 }
@@ -86,11 +87,24 @@ impl LoadingGate {
         self.last_decision = match state.admit(need) {
             // A node that has just started waits a few seconds for a peer to confirm the mode.
             ServiceState::Wait(Wait::UnknownMode) if need == Need::Value => GateDecision::Hold,
-            ServiceState::Wait(Wait::CatchUp) => self.hold_or_refuse(),
+            ServiceState::Wait(wait @ Wait::CatchUp) => self.hold_or_refuse(wait, HOLD_MAX),
+            // The shard would run a held request as soon as it serves, without waiting for the catch-up that follows.
+            ServiceState::Wait(wait @ Wait::FirstPeer) if need != Need::Nothing || is_plain_set => {
+                self.hold_or_refuse(wait, FIRST_PEER_HOLD_MAX)
+            }
             // For any other reason to wait, the shard itself holds or refuses the request.
             _ => GateDecision::Execute,
         };
         self.last_decision
+    }
+
+    /// Returns the error text for the request that has just been refused. During a catch-up it starts with Redis'
+    /// `LOADING` code, on which client libraries retry.
+    pub(super) fn refusal_text(&self, admin: &Admin) -> String {
+        match self.held_since {
+            Some((Wait::FirstPeer, _)) => diagnosis::first_peer_failure(admin).to_string(),
+            _ => format!("LOADING this node waits for {}", Wait::CatchUp),
+        }
     }
 
     /// Whether the last request is held.
@@ -98,14 +112,12 @@ impl LoadingGate {
         self.last_decision == GateDecision::Hold
     }
 
-    /// Holds requests until `HOLD_MAX` after the connection's first held request of this catch-up, and refuses them
+    /// Holds requests until `hold_max` after the first that the connection has sent during this wait, and refuses them
     /// afterwards.
-    fn hold_or_refuse(&mut self) -> GateDecision {
-        if self.held_since.get_or_insert_with(Instant::now).elapsed() < HOLD_MAX {
-            GateDecision::Hold
-        } else {
-            GateDecision::Refuse
-        }
+    fn hold_or_refuse(&mut self, wait: Wait, hold_max: Duration) -> GateDecision {
+        self.held_since.take_if(|(earlier_wait, _)| *earlier_wait != wait);
+        let (_, since) = self.held_since.get_or_insert_with(|| (wait, Instant::now()));
+        if since.elapsed() < hold_max { GateDecision::Hold } else { GateDecision::Refuse }
     }
 }
 

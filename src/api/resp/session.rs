@@ -34,7 +34,7 @@ use super::command::{
     Command, CommandLookupCache, Flags, Refusal, Variant, Verb, error_with_argument,
 };
 use super::completions::{ConnectionId, WaitResult};
-use super::loading::{GateDecision, LoadingGate, loading_error};
+use super::loading::{GateDecision, LoadingGate};
 use super::parse::{Arguments, Requests, Trust, integer};
 use super::pubsub::{self, ClientSubscriptions, SubscriptionKind};
 use super::recorder::{Recorder, RequestDisposition};
@@ -388,7 +388,7 @@ impl Session {
             _ if admission == GateDecision::Hold => SessionFlow::Retry,
             Ok(command) if admission == GateDecision::Refuse => {
                 self.transaction.on_loading_refusal(command);
-                replies.error(loading_error());
+                replies.error(self.loading_gate.refusal_text(shared.node().admin()));
                 SessionFlow::Continue
             }
             Ok(command)
@@ -441,8 +441,8 @@ impl Session {
         flow
     }
 
-    /// Decides whether a command executes now, is held, or is refused with `-LOADING`. It may have to wait because the
-    /// node is catching up, its disk is behind, or it has to fetch the command's script.
+    /// Decides whether a command executes now, is held, or is refused. It may have to wait because the node is starting or
+    /// catching up, its disk is behind, or it has to fetch the command's script.
     #[inline]
     fn admit(
         &mut self,

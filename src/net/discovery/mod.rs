@@ -601,7 +601,7 @@ impl Channel {
 }
 
 /// Whether `address` leads to the socket bound to `listen`, on a machine with these interfaces.
-pub(super) fn is_own_address(
+pub(crate) fn is_own_address(
     address: SocketAddr,
     listen: SocketAddr,
     interfaces: &[Interface],

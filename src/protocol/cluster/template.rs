@@ -26,11 +26,16 @@ pub(crate) struct Template {
 
 impl Template {
     /// Creates the template. `launch` has the control shard's start-up settings, which the data replicas use too, with
-    /// three exceptions. The placement table decides who their members are (`is_data_shard`), they take no initial
-    /// number of voters, and their start time does not count when voters are chosen.
+    /// these exceptions. The placement table decides who their members are (`is_data_shard`), they take no referral and
+    /// no initial number of voters, and their start time does not count when voters are chosen.
     pub(crate) fn new(layout: Layout, launch: Launch, clock: Clock, levels: Levels) -> Self {
-        let launch =
-            Launch { is_data_shard: true, initial_voter_count: None, started_at: None, ..launch };
+        let launch = Launch {
+            is_data_shard: true,
+            referral: None,
+            initial_voter_count: None,
+            started_at: None,
+            ..launch
+        };
         Self { layout, launch, clock, levels }
     }
 

@@ -5,6 +5,8 @@
 
 use super::{Action, Finding, Members, Service, is_or_are};
 use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::startup::Referral;
+use crate::protocol::model::id::ShardId;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
 use crate::protocol::shard::Shard;
@@ -14,7 +16,7 @@ const RECOVER: Action = Action::Other("Run `quorumor recover --dry-run`");
 
 /// Returns the replica's most important problem, or `None` if it serves normally.
 pub(super) fn diagnose(shard: &Shard, members: &Members) -> Option<Finding> {
-    if let Some(finding) = check_stopped(shard) {
+    if let Some(finding) = check_stopped(shard).or_else(|| check_first_peer(shard)) {
         return Some(finding);
     }
     // Find out whether an ordinary request would have to wait, and why.
@@ -39,6 +41,29 @@ pub(super) fn check_stopped(shard: &Shard) -> Option<Finding> {
             .then(|| Finding::blocked("the cluster was recovered without this node", Some(action)))
     };
     shard.halt_reason().map(|reason| Finding::blocked(reason, None)).or_else(superseded)
+}
+
+/// Returns a finding if the node is empty and waits for its first peer. A node that may be the first of a new strong or
+/// partitioned cluster gets none, because the number of nodes that it needs says more.
+pub(super) fn check_first_peer(shard: &Shard) -> Option<Finding> {
+    const INVITED: &str = "this node has joined a cluster, but has reached none of its members";
+    let (description, advice) = match shard.pending_referral()? {
+        Referral::Peer if shard.awaits_strong() => return None,
+        Referral::Peer => (
+            "this node is empty, and has reached none of its peers",
+            "Check this node's network, or start a peer. If the cluster is new, `quorumor mode eventual` \
+             begins it with this node alone",
+        ),
+        Referral::Invitation if shard.config().shard == ShardId::CONTROL => {
+            (INVITED, "Start a member, or run `quorumor doctor` to see whether UDP is blocked")
+        }
+        Referral::Invitation => (
+            INVITED,
+            "Start a member, or run `quorumor doctor` to see whether UDP is blocked. If the cluster is \
+             gone, `quorumor mode eventual` goes on without it",
+        ),
+    };
+    Some(Finding::blocked(description, Some(Action::Other(advice))))
 }
 
 /// Returns a finding if too few voters are reachable and able to vote to form a majority.
@@ -79,7 +104,7 @@ fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
         Some(Finding::blocked(format!("{what} waits for {names}"), Some(action)))
     };
     let specific_finding = match wait {
-        Wait::StrongStart => check_flag_switch(shard, members, Service::Blocked)
+        Wait::StrongStart | Wait::FirstPeer => check_flag_switch(shard, members, Service::Blocked)
             .or_else(|| blocked_by_absent("strong mode", absent))
             .or_else(|| {
                 let missing_count = status.missing_to_start;

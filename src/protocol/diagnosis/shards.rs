@@ -17,7 +17,10 @@ pub(super) fn diagnose(
 ) -> Vec<(Option<ShardId>, Finding)> {
     let unformed =
         || overview.table().shards.is_empty().then(|| explain_forming(overview, control, members));
-    if let Some(finding) = replica::check_stopped(control).or_else(unformed) {
+    if let Some(finding) = replica::check_stopped(control)
+        .or_else(|| replica::check_first_peer(control))
+        .or_else(unformed)
+    {
         return vec![(None, finding)];
     }
     let placements = overview.table().placements();

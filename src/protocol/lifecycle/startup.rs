@@ -6,7 +6,8 @@
 //! again, so a healthy node does not turn unready because a peer is down.
 //!
 //! A node that finds no peer reports that it is ready after a timeout. It stays in the first stage, though, so its
-//! start-up continues if a peer appears.
+//! start-up continues if a peer appears. If it is empty and has a `Referral`, it serves no keys meanwhile
+//! (`strong::mode::first_peer`).
 //!
 //! A starting node may *replace* an earlier member, for example its own former identity after it has lost its data.
 //! Once it has caught up, it retires that member.
@@ -40,6 +41,8 @@ pub(crate) struct Launch {
     /// When the process started. A new member dates its membership from then, and long-standing members are preferred
     /// as voters. `None` where that does not apply, as in a data shard.
     pub(crate) started_at: Option<WallTime>,
+    /// What tells the node that it is not meant to run alone. `None` in a data shard.
+    pub(crate) referral: Option<Referral>,
     /// The explicit `--consistency`.
     pub(crate) consistency_flag: Option<Mode>,
     /// How many members a new strong cluster waits for, if fewer than `Config::voters`.
@@ -56,6 +59,15 @@ pub(crate) struct Launch {
     pub(crate) entropy: [u8; 32],
     /// How this build runs scripts, so that members can detect that their results might differ.
     pub(crate) dialect: Option<&'static Dialect>,
+}
+
+/// How the operator has referred a node to other nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Referral {
+    /// It has a peer address other than its own. Those peers may be as new as this node.
+    Peer,
+    /// It has redeemed an invitation, so its cluster exists already.
+    Invitation,
 }
 
 /// Why a starting node is not ready.
@@ -266,6 +278,7 @@ mod tests {
             Launch {
                 site,
                 started_at: None,
+                referral: None,
                 consistency_flag: None,
                 initial_voter_count: None,
                 is_data_shard: false,

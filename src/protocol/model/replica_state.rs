@@ -50,6 +50,8 @@ pub(crate) enum Wait {
     StrongStart,
     #[error("the writes that it is fetching from its peers")]
     CatchUp,
+    #[error("its first peer, because it is empty and its cluster may have data")]
+    FirstPeer,
 }
 
 /// How complete a replica's own copy is.
@@ -102,7 +104,7 @@ pub(crate) struct ReplicaState {
 
 impl Wait {
     /// All variants in the order of their declaration, on which `SharedState` relies.
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Superseded,
         Self::UnknownMode,
         Self::Switch,
@@ -113,6 +115,7 @@ impl Wait {
         Self::Repair,
         Self::StrongStart,
         Self::CatchUp,
+        Self::FirstPeer,
     ];
 }
 
@@ -132,9 +135,9 @@ impl ReplicaState {
     #[inline]
     pub(crate) fn admit(self, need: Need) -> ServiceState {
         use ServiceState::{Halted, Local};
-        // A stale read needs neither the log nor the mode, so any replica that has not halted answers it locally.
-        let service =
-            if need == Need::StaleValue && self.service != Halted { Local } else { self.service };
+        // A stale read needs neither the log nor the mode, but it does need a copy of the cluster's data.
+        let has_copy = !matches!(self.service, Halted | ServiceState::Wait(Wait::FirstPeer));
+        let service = if need == Need::StaleValue && has_copy { Local } else { self.service };
         // After one of these three waits the state may become `Local`, and the waiting request would then read this
         // replica's copy. So it must wait for the copy to catch up too.
         let reads_copy = need != Need::Nothing
@@ -162,11 +165,14 @@ impl ReplicaState {
         self.freshness != Freshness::Current
     }
 
-    /// Whether the replica has not halted, knows the mode and is not behind.
+    /// Whether the replica has not halted, has met its cluster, knows the mode and is not behind.
     #[inline]
     pub(crate) fn is_current(self) -> bool {
         !self.is_behind()
-            && !matches!(self.service, ServiceState::Halted | ServiceState::Wait(Wait::UnknownMode))
+            && !matches!(
+                self.service,
+                ServiceState::Halted | ServiceState::Wait(Wait::UnknownMode | Wait::FirstPeer)
+            )
     }
 }
 
@@ -245,8 +251,9 @@ mod tests {
 
     #[test]
     fn only_requests_that_read_the_own_copy_wait_for_it() {
-        let [loading, starting, switching] =
-            [Wait::CatchUp, Wait::UnknownMode, Wait::Switch].map(ServiceState::Wait);
+        let [loading, starting, switching, empty] =
+            [Wait::CatchUp, Wait::UnknownMode, Wait::Switch, Wait::FirstPeer]
+                .map(ServiceState::Wait);
         // `expected` is the treatment of requests that need `Nothing`, a `Value` and a `StaleValue`.
         for (service, freshness, expected) in [
             (Local, Current, [Local; 3]),
@@ -255,6 +262,7 @@ mod tests {
             (starting, Current, [starting, starting, Local]),
             (starting, CatchingUp, [starting, loading, loading]),
             (switching, Current, [switching, switching, Local]),
+            (empty, Current, [empty; 3]),
             (Propose, Current, [Propose, Propose, Local]),
             (Forward, CatchingUp, [Forward, Forward, loading]),
             (Halted, CatchingUp, [Halted; 3]),

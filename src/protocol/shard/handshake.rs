@@ -33,6 +33,7 @@ use super::Shard;
 use crate::protocol::lifecycle::folding::can_apply;
 use crate::protocol::lifecycle::join::{Peer, Plan};
 use crate::protocol::lifecycle::roster::INCARNATION_MAX;
+use crate::protocol::lifecycle::startup::Referral;
 use crate::protocol::model::cell::{Key, Write};
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::fold::{CausalContext, Fold};
@@ -62,7 +63,8 @@ impl Shard {
         self.send_handshake_with(now, peer, wants_reply, output);
     }
 
-    /// Sends a handshake, unless the last join's orphans are not durable yet.
+    /// Sends a handshake, unless the last join's orphans are not durable yet, or this node was invited and waits for its
+    /// first peer (`strong::mode::first_peer`).
     fn send_handshake_with(
         &mut self,
         now: Time,
@@ -70,7 +72,9 @@ impl Shard {
         wants_reply: bool,
         output: &mut Output,
     ) {
-        if self.resync.is_awaiting_durable() {
+        if self.resync.is_awaiting_durable()
+            || self.pending_referral() == Some(Referral::Invitation)
+        {
             return;
         }
         let Some(handshake) =

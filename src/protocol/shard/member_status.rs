@@ -8,7 +8,7 @@
 //! - `HardState::is_unsynced` records durably that a long catch-up is incomplete.
 
 use super::Shard;
-use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready};
+use crate::protocol::lifecycle::startup::{Launch, Referral, Startup, StartupView, Unready};
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::level::LEVEL_22;
@@ -24,6 +24,11 @@ impl Shard {
     /// How the operator started this node.
     pub(crate) fn launch_options(&self) -> Option<&Launch> {
         self.view().launch()
+    }
+
+    /// Returns the node's referral while it is empty and waits for its first peer.
+    pub(crate) fn pending_referral(&self) -> Option<Referral> {
+        self.strong.switch().pending_referral()
     }
 
     /// Whether the link to a member carries writes in both directions.

@@ -178,7 +178,10 @@ impl InputHandler<'_> {
 
             // The "flag" is `--consistency`. A start requests a mode switch if it differs from the flag of the node's
             // previous start, or for a new node from that of the member that it replaces.
-            In::Launched => self.with_control(|control, cx| control.switch.store_flag(cx)),
+            In::Launched => self.with_control(|control, cx| {
+                control.switch.store_flag(cx);
+                control.switch.await_first_peer(cx.view());
+            }),
             In::Replaces(member) => self.with_control(|_, cx| mode::inherit_flag(cx, member)),
             In::StopFollowing => self.log.stop_following(self.state, self.hard_state, self.output),
             In::Joined(orphans) => {

@@ -7,7 +7,9 @@
 //! - `switch`: the protocol that fences, drains and opens a strong epoch.
 //! - `start`: the first switch of a cluster that starts in strong mode.
 //! - `flag`: switches requested by a changed `--consistency`.
+//! - `first_peer`: the wait of an empty node that has not met its cluster yet.
 
+mod first_peer;
 mod flag;
 mod requests;
 mod start;
@@ -16,6 +18,7 @@ mod switch;
 use std::time::Duration;
 
 use super::context::View;
+use crate::protocol::lifecycle::startup::Referral;
 use crate::protocol::model::config::Config;
 use crate::protocol::model::time::Time;
 use requests::SwitchRequests;
@@ -39,6 +42,8 @@ pub(crate) struct Switch {
     requests: SwitchRequests,
     flag_switch: FlagSwitch,
     knowledge: ModeKnowledge,
+    /// The node's referral, for as long as it waits for its first peer.
+    pending_referral: Option<Referral>,
 }
 
 /// Whether a node that has just started knows the mode. The cluster may have switched to strong mode while the node was
@@ -54,12 +59,15 @@ enum ModeKnowledge {
     UnknownUntil(Time),
 }
 
+impl ModeKnowledge {
+    fn at_start(config: &Config) -> Self {
+        config.hesitates.map_or(Self::Known, Self::Unknown)
+    }
+}
+
 impl Switch {
     pub(super) fn new(config: &Config) -> Self {
-        Self {
-            knowledge: config.hesitates.map_or(ModeKnowledge::Known, ModeKnowledge::Unknown),
-            ..Self::default()
-        }
+        Self { knowledge: ModeKnowledge::at_start(config), ..Self::default() }
     }
 
     pub(super) fn is_mode_unknown(&self) -> bool {

@@ -40,6 +40,8 @@ pub(super) fn state(view: View<'_>, switch: &Switch) -> ServiceState {
         return ServiceState::Halted;
     } else if hard_state.is_superseded() {
         Wait::Superseded
+    } else if switch.pending_referral().is_some() {
+        Wait::FirstPeer
     } else if switch.is_mode_unknown()
         && !hard_state.is_strong_mode()
         && !switch.awaits_strong(view)

@@ -15,6 +15,7 @@ mod damage_tests;
 mod diagnosis_tests;
 mod failover_tests;
 mod faults_tests;
+mod first_peer_tests;
 mod flag_tests;
 mod flush_tests;
 mod fold_tests;

@@ -11,7 +11,8 @@ use serde::Serialize;
 use super::Admin;
 use crate::net::{stalled_for, tick};
 use crate::protocol::diagnosis::{Diagnoser, Diagnosis, Service};
-use crate::protocol::wire::outcome::{Failure, Outcome};
+use crate::protocol::model::replica_state::Wait;
+use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
 use crate::server::host::wall;
 
 /// How often the diagnosis is computed, and so about the maximum age of a diagnosis in an error.
@@ -64,13 +65,25 @@ pub(crate) fn of(admin: &Admin) -> Diagnosis {
 /// the error's generic text. Takes no replica's lock.
 #[inline]
 pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
-    if let Err(failure) = &mut outcome.answer
-        && let Some(error_start) = failure.outage_prefix()
+    if let Err(failure) = &mut outcome.answer {
+        explain_failure(admin, failure);
+    }
+    outcome
+}
+
+/// Returns the failure of a request that has waited in vain for the node's first peer, before it reached the shard.
+pub(crate) fn first_peer_failure(admin: &Admin) -> Failure {
+    let mut failure = Failure::WaitTimedOut(Refusal::NoQuorum, Wait::FirstPeer);
+    explain_failure(admin, &mut failure);
+    failure
+}
+
+fn explain_failure(admin: &Admin, failure: &mut Failure) {
+    if let Some(error_start) = failure.outage_prefix()
         && let Some(diagnosis) = &*admin.outage_text.lock()
     {
         *failure = Failure::Text(format!("{error_start} {diagnosis}"));
     }
-    outcome
 }
 
 /// Computes the diagnosis every second and logs it when it changes, until the node closes. Also tells key watches of an

@@ -316,6 +316,11 @@ impl SwitchReport {
                     ),
                 )
             }
+            Switched::Unreachable { nodes } if nodes.is_empty() => {
+                let text = "this node is empty and has reached none of its peers; nothing was changed. \
+                            `quorumor status` says what to do";
+                ("unreachable", text.to_owned())
+            }
             Switched::Unreachable { .. } => {
                 let consequence = match split_warning {
                     Some(caution) => format!(" if they are lost for good. {caution}"),

@@ -24,6 +24,7 @@ use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::readiness::{self, Readiness};
 use crate::protocol::command::operation::{Keys, Mode, Operation};
 use crate::protocol::lifecycle::rebuild::LONELY_MAX;
+use crate::protocol::lifecycle::startup::Referral;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::server::placement::Router as _;
 use crate::server::replica::Replica;
@@ -225,6 +226,9 @@ fn operator_problem(home: &Replica) -> Option<String> {
         Some(reason.to_owned())
     } else if is_empty_and_alone && has_refused_link {
         Some("is empty, and a peer has another version or secret: see the log".to_owned())
+    } else if shard.pending_referral() == Some(Referral::Invitation) {
+        // Unlike a node with `--peer`, this one cannot be the first of a rolling start.
+        Some("has not reached the cluster that it has joined".to_owned())
     } else if shard.is_superseded() || is_empty_and_alone {
         // `is_superseded`: the cluster went through a quorum-loss recovery without this node. Such a node always has a
         // warning. An empty node without other members has one only if its peers are of another generation.

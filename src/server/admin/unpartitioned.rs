@@ -5,6 +5,7 @@ use super::backup::write::write;
 use crate::protocol::cluster::readiness::Readiness;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::restore::{BackedUp, Restored};
+use crate::protocol::model::replica_state::Wait;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,7 +36,9 @@ impl Procedures for SingleShard {
 
     fn waits_to_begin(&self) -> Option<String> {
         let guard = self.replicas.home.lock();
-        guard.shard().awaits_strong().then(|| advice::waits(guard.shard())).flatten()
+        let shard = guard.shard();
+        let strong_start = shard.awaits_strong().then(|| advice::waits(shard)).flatten();
+        strong_start.or_else(|| shard.pending_referral().map(|_| Wait::FirstPeer.to_string()))
     }
 
     fn shard_counts(&self) -> ShardCounts {

@@ -22,6 +22,10 @@ pub struct StartOptions {
     pub(crate) skips_sampling: bool,
     /// Along which links gossip spreads writes, for experiments.
     pub(crate) overlay: Overlay,
+    /// The hosts and ports that the caller dials once the node has started, beside `NodeConfig::peers`.
+    pub(crate) peer_hosts: Vec<(String, u16)>,
+    /// Whether the node got its secret from an invitation, in this start or an earlier one.
+    pub(crate) is_invited: bool,
     /// The clock that stamps this node's writes in eventual mode.
     pub clock: Clock,
     /// The zero of the node's monotonic clock; `None`: its start. It is unrelated to the epochs between mode switches.

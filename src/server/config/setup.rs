@@ -16,7 +16,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::command::script;
 use crate::protocol::lifecycle::folding::FOLD_INTERVAL;
 use crate::protocol::lifecycle::roster::Site;
-use crate::protocol::lifecycle::startup::Launch;
+use crate::protocol::lifecycle::startup::{Launch, Referral};
 use crate::protocol::model::config::{Config, HESITATION};
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::time::WallTime;
@@ -44,6 +44,7 @@ pub(crate) fn launch(
     config: &NodeConfig,
     options: &StartOptions,
     layout: Option<Layout>,
+    referral: Option<Referral>,
 ) -> Result<Launch, StartError> {
     // A wildcard address does not identify the machine, so use its first interface's address.
     let mut address = config.listen;
@@ -61,6 +62,7 @@ pub(crate) fn launch(
         entropy: entropy()?,
         site: Site { address, directory: directory_hash },
         started_at: Some(WallTime(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))),
+        referral,
         // In a partitioned cluster, this launches the control shard. That shard is always strong, so it gets no
         // `--consistency` flag. It waits for as many members as a data shard has replicas, so that it begins as soon as
         // the data shards can.

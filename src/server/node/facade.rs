@@ -178,7 +178,7 @@ impl Node {
 
     /// If this node serves no client because a new cluster still waits for members, describes what is missing and what
     /// to do. An unpartitioned cluster waits like that when it starts in strong mode, and a partitioned one until it
-    /// has formed.
+    /// has formed. So does an empty node until it reaches one of its configured peers.
     pub fn waits_to_begin(&self) -> Option<String> {
         self.admin().procedures.waits_to_begin()
     }

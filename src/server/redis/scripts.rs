@@ -224,8 +224,10 @@ impl Scripts {
     fn expects_links(&self) -> bool {
         self.is_starting() && {
             let member_count = self.home.lock().shard().member_levels().count();
-            self.home.state().service == ServiceState::Wait(Wait::UnknownMode)
-                || self.home.host.net().peer_addresses().len() < member_count
+            matches!(
+                self.home.state().service,
+                ServiceState::Wait(Wait::UnknownMode | Wait::FirstPeer)
+            ) || self.home.host.net().peer_addresses().len() < member_count
         }
     }
 

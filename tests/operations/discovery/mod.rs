@@ -8,6 +8,7 @@ mod clients;
 mod dead;
 mod detour;
 mod directories;
+mod empty;
 mod explained;
 mod first;
 mod graphs;

@@ -178,6 +178,7 @@ impl InputHandler<'_> {
             }
             None => self.with_control(|_, cx| voters::adopt_epoch(cx, epoch)),
         }
+        self.with_control(|control, cx| control.switch.meet_first_peer(cx));
         // `direct` means that the peer serves requests locally, so the cluster is in eventual mode.
         if handshake.direct {
             self.control.switch.confirm_mode();

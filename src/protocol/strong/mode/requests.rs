@@ -328,8 +328,8 @@ impl Switch {
     /// changed `--consistency` flags ask for.
     ///
     /// A new cluster that was started with `--consistency strong` is in eventual mode until its first switch, and its
-    /// members wait for that switch. A request for eventual mode ends that wait, so its outcome is `Done` rather than
-    /// `Already`.
+    /// members wait for that switch. A request for eventual mode ends that wait, and the wait for a first peer, so its
+    /// outcome is then `Done` rather than `Already`.
     fn confirm_active_mode(
         &mut self,
         cx: &mut Context<'_>,
@@ -341,8 +341,9 @@ impl Switch {
         if order.to == Mode::Strong && !reaches_voters {
             return Switched::NoQuorum;
         }
-        let awaits_strong_start = self.is_strong_start_awaited(cx.view(), voters);
-        if order.dry_run && awaits_strong_start {
+        let ends_wait =
+            self.is_strong_start_awaited(cx.view(), voters) || self.pending_referral.is_some();
+        if order.dry_run && ends_wait {
             return Switched::Possible {
                 members: cx.view().members_without(&[]),
                 voters: Vec::new(),
@@ -352,9 +353,10 @@ impl Switch {
             cancel_mode_requests(cx);
         }
         if order.to == Mode::Eventual && !order.dry_run {
+            self.end_first_peer_wait(cx);
             self.choose_eventual_start(cx, voters);
         }
-        if awaits_strong_start { Switched::Done { epoch } } else { Switched::Already { epoch } }
+        if ends_wait { Switched::Done { epoch } } else { Switched::Already { epoch } }
     }
 
     /// Advances a request by one step. Returns its outcome, or `None` if the request must wait.
@@ -377,8 +379,14 @@ impl Switch {
         if request.is_in_flight() || voters.is_bootstrapping() {
             return None;
         }
-        let ledger = &cx.hard_state.ledger;
         let to = request.order.to;
+        if self.pending_referral.is_some() && to == Mode::Strong {
+            // A log that began here could never merge with that of the node's cluster. No member is known, so the
+            // refusal names none.
+            let refusal = Switched::Unreachable { nodes: Vec::new() };
+            return (!request.is_younger_than(HANDSHAKE_TIMEOUT, cx.now)).then_some(refusal);
+        }
+        let ledger = &cx.hard_state.ledger;
         let is_settled = ledger.phase == Phase::Settled;
         let is_new_count = |voters: &u32| *voters != ledger.wanted && cx.hard_state.has_group();
         let new_voter_count = request.order.voters.filter(is_new_count);

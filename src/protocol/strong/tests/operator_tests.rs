@@ -129,6 +129,7 @@ impl Fleet {
         let launch = Launch {
             site,
             started_at: self.started.get(machine).copied().map(WallTime),
+            referral: None,
             consistency_flag: self.flags[machine],
             initial_voter_count: Some(3),
             is_data_shard: false,

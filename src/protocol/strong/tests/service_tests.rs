@@ -3,6 +3,7 @@
 use super::*;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::diagnosis::{Diagnoser, Service};
+use crate::protocol::lifecycle::startup::Referral;
 use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
 use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::ledger::Call;
@@ -40,6 +41,7 @@ fn cluster_waiting_for(wait: Wait) -> (Cluster, usize) {
                 0,
             );
         }
+        Wait::FirstPeer => return (first_peer_tests::lone_node(Referral::Peer, None), 0),
         Wait::StrongStart => return (Cluster::partly_started(3, 1, strong_with_voters::<3>), 0),
         Wait::Switch => {
             cluster.on_drained(TestDelivery::Held);
@@ -121,6 +123,7 @@ fn every_wait_is_reached_and_explained() {
             Wait::StrongWrites => ("SWITCHING", "last writes of strong mode"),
             Wait::Repair => ("NOQUORUM", "journal was damaged"),
             Wait::StrongStart => ("NOQUORUM", "strong mode to begin"),
+            Wait::FirstPeer => ("NOQUORUM", "its first peer"),
             // The listener holds these requests, and adds its own code.
             Wait::CatchUp => ("", "fetching from its peers"),
         };
