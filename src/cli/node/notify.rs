@@ -46,7 +46,7 @@ async fn await_ready(node: &Node) -> Option<&'static str> {
         // it is still catching up; it is ready.
         let not_ready_reason = node.unready().await;
         if not_ready_reason.is_none() && node.waits_to_begin().is_some() {
-            return Some("it has no vote, because the cluster waits for more nodes");
+            return Some("it serves no clients, because the cluster waits for more nodes");
         } else if ready::lacks_quorum(node.admin()) {
             if no_quorum_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_TIMEOUT {
                 return Some("a quorum is missing");
