@@ -36,7 +36,8 @@ fn a_typed_value_keeps_its_bytes() {
     let drawing =
         Drawing { title: "grüße".to_owned(), id: u64::MAX, shape: Shape::Group { parts, tags } };
     for data in
-        ["0.6.0/typed", "0.7.0/typed", "0.8.0/typed", "0.9.0/typed", "0.10.0/typed"].map(unpacked)
+        ["0.6.0/typed", "0.7.0/typed", "0.8.0/typed", "0.9.0/typed", "0.10.0/typed", "0.11.0/typed"]
+            .map(unpacked)
     {
         block_on(Box::pin(async {
             let db = Db::builder("typed").data_dir(data.path()).start().await.unwrap();
@@ -50,9 +51,16 @@ fn a_typed_value_keeps_its_bytes() {
 /// The first instance starts last, because a start writes its file again.
 #[test]
 fn a_new_instance_takes_the_settings_of_a_released_one() {
-    ["0.6.0/instance", "0.7.0/instance", "0.8.0/instance", "0.9.0/instance", "0.10.0/instance"]
-        .into_iter()
-        .for_each(settings_are_taken);
+    [
+        "0.6.0/instance",
+        "0.7.0/instance",
+        "0.8.0/instance",
+        "0.9.0/instance",
+        "0.10.0/instance",
+        "0.11.0/instance",
+    ]
+    .into_iter()
+    .for_each(settings_are_taken);
 }
 
 fn settings_are_taken(fixture: &str) {

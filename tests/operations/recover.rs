@@ -129,10 +129,12 @@ fn assert_whole(node: &NodeProcess, name: &str) {
 
 #[test]
 fn released_directories_open_whole() {
-    for name in
-        ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"]
-            .map(|it| [format!("{it}/eventual"), format!("{it}/snapshot")])
-            .concat()
+    for name in [
+        "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0",
+        "0.11.0",
+    ]
+    .map(|it| [format!("{it}/eventual"), format!("{it}/snapshot")])
+    .concat()
     {
         assert_whole(&start_on(unpacked(&name), None).0, &name);
     }
@@ -165,6 +167,9 @@ fn released_directories_open_whole() {
         ("0.10.0/strong", "strong", &[]),
         ("0.10.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
         ("0.10.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
+        ("0.11.0/strong", "strong", &[]),
+        ("0.11.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
+        ("0.11.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
     ] {
         let start = |at, peer| start_with(unpacked(&format!("{name}-{at}")), peer, flags);
         let first = start(0, None);
@@ -219,6 +224,10 @@ fn released_backups_restore_into_a_directory_and_a_cluster_in_either_mode() {
         "0.10.0/strong",
         "0.10.0/sharded-eventual",
         "0.10.0/sharded-strong",
+        "0.11.0/eventual",
+        "0.11.0/strong",
+        "0.11.0/sharded-eventual",
+        "0.11.0/sharded-strong",
     ] {
         let file = fixture(&format!("{name}.backup")).display().to_string();
         if !name.contains("sharded") {

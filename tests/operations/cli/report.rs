@@ -124,7 +124,7 @@ fn ratios_to_an_older_report_use_its_definition() {
         let ratio = page.split("data-title=\"Time from issue to all\">").nth(1).expect("a ratio");
         assert!((0.7..1.5).contains(&ratio[..4].parse::<f64>().expect("a number")), "{files:?}");
     }
-    let released = ["0.7.0", "0.8.0", "0.9.0", "0.10.0"]
+    let released = ["0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
         .map(|it| fixture(&format!("compare-{it}-split.json")).display().to_string());
     for baseline in released.iter().chain([&json]) {
         assert!(!output(CUT, &["--baseline", baseline, "--fail-if", "p50>1.5x"]).contains(NOTE));
@@ -133,7 +133,7 @@ fn ratios_to_an_older_report_use_its_definition() {
 
 #[test]
 fn a_released_profile_with_ports_gives_its_released_times() {
-    for release in ["0.8.0", "0.9.0", "0.10.0"] {
+    for release in ["0.8.0", "0.9.0", "0.10.0", "0.11.0"] {
         let flags = format!(
             "compare --simulate --consistency eventual --strategies eager+push-pull --nodes 3 --values 20kb \
             --writes 100 --rate 5 --runs 1 --profiles ports.toml --baseline ../compare-{release}-ports.json \
@@ -147,7 +147,7 @@ fn a_released_profile_with_ports_gives_its_released_times() {
 
 #[test]
 fn a_profile_that_a_release_has_saved_gives_its_released_times() {
-    for release in ["0.9.0", "0.10.0"] {
+    for release in ["0.9.0", "0.10.0", "0.11.0"] {
         let flags = format!(
             "compare --simulate --consistency strong --writes 100 --runs 1 --profiles saved.toml \
             --baseline ../compare-{release}-saved.json --fail-if ack.p50>1.2x --fail-if ack.p50<0.8x"
@@ -164,6 +164,9 @@ fn released_recordings_timelines_and_plain_clients_are_drawn() {
         ("compare-0.10.0-modes.json", ["One write", "because n4 is"]),
         ("compare-0.10.0-partition.json", ["<svg", "refused"]),
         ("peak-0.10.0-plain.json", ["<svg", "plain"]),
+        ("compare-0.11.0-modes.json", ["Where the time goes", "because n4 is"]),
+        ("compare-0.11.0-partition.json", ["<svg", "refused"]),
+        ("peak-0.11.0-plain.json", ["<svg", "plain"]),
     ] {
         let page = output("report --html -", &[&fixture(name).display().to_string()]);
         assert!(texts.iter().all(|text| page.contains(text)), "{name} lacks one of {texts:?}");
@@ -213,8 +216,8 @@ fn a_released_report_is_drawn_and_compared() {
     let page = output("report --html -", &[RELEASED, RELEASED]);
     assert_eq!(page.matches("<figure>").count(), 3);
     assert!(page.contains("no plot data") && page.contains(">1.00</td>"));
-    let latest =
-        ["0.9.0", "0.10.0"].map(|it| fixture(&format!("compare-{it}.json")).display().to_string());
+    let latest = ["0.9.0", "0.10.0", "0.11.0"]
+        .map(|it| fixture(&format!("compare-{it}.json")).display().to_string());
     let earlier =
         [WITH_PLOTS, WITH_CONDITION, WITH_FAULT, WITH_VOTERS, WITH_TREE, BY_DOT, WITH_PORTS];
     for file in earlier.into_iter().chain(latest.iter().map(String::as_str)) {
@@ -230,9 +233,10 @@ fn exported_tables_keep_their_released_columns() {
     let flags = "compare --simulate --consistency eventual --strategies push-pull --profiles lan \
         --down 1@50ms --nodes 3 --writes 20 --runs 1 --export";
     output(flags, &[&folder.path().display().to_string()]);
-    for (release, name) in ["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"]
-        .map(|it| [(it, "rows.csv"), (it, "writes.csv")])
-        .concat()
+    for (release, name) in
+        ["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
+            .map(|it| [(it, "rows.csv"), (it, "writes.csv")])
+            .concat()
     {
         let [released, current] = [&*fixture(release), folder.path()].map(|folder| {
             let text = fs::read_to_string(folder.join(name)).expect("a table");

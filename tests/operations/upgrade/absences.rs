@@ -161,6 +161,7 @@ fn late_writes_and_tickets_survive() {
     late_writes_survive(("late", &[], "0.8.0"));
     late_writes_survive(("late", &[], "0.9.0"));
     late_writes_survive(("late", &[], "0.10.0"));
+    late_writes_survive(("late", &[], "0.11.0"));
 }
 
 #[test]
@@ -171,4 +172,5 @@ fn late_writes_and_tickets_survive_with_shards() {
     late_writes_survive(("sharded-late", SHARDS, "0.8.0"));
     late_writes_survive(("sharded-late", SHARDS, "0.9.0"));
     late_writes_survive(("sharded-late", SHARDS, "0.10.0"));
+    late_writes_survive(("sharded-late", SHARDS, "0.11.0"));
 }

@@ -5,7 +5,7 @@ use crate::common::fixtures::{fixture, start_strong};
 use crate::common::fleet::{command, run};
 use crate::common::{NodeProcess, eventually};
 
-const RELEASES: [&str; 4] = ["0.7.0", "0.8.0", "0.9.0", "0.10.0"];
+const RELEASES: [&str; 5] = ["0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"];
 
 /// The node has the fixture's keys, and shows none of its probes.
 fn assert_keys(node: &NodeProcess) {

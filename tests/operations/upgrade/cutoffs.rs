@@ -3,7 +3,8 @@
 use crate::common::fixtures::start_strong;
 
 /// Each release, with the Unix time at which the day began on which its fixtures were written.
-const RELEASES: [(&str, u64); 2] = [("0.9.0", 1_798_934_400), ("0.10.0", 1_799_020_800)];
+const RELEASES: [(&str, u64); 3] =
+    [("0.9.0", 1_798_934_400), ("0.10.0", 1_799_020_800), ("0.11.0", 1_799_107_200)];
 
 /// The void write stays out, the TTL keeps its start, and the node that was cut off can write.
 fn cutoffs_survive((release, day): (&str, u64), name: &str, flags: &[&str]) {
