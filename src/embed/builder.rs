@@ -38,7 +38,7 @@ pub struct Builder {
     name: String,
     cluster: Option<String>,
     data_dir: Option<PathBuf>,
-    syncs_every_write: bool,
+    durability: Option<Durability>,
     allows_merge: bool,
     secret_file: Option<PathBuf>,
     /// Set by `create` or `join`, which obtain the secret without a secret file.
@@ -66,7 +66,7 @@ impl Builder {
             name,
             cluster: None,
             data_dir: None,
-            syncs_every_write: false,
+            durability: None,
             allows_merge: false,
             secret_file: None,
             enrollment: None,
@@ -97,10 +97,12 @@ impl Builder {
         Self { data_dir: Some(path.into()), ..self }
     }
 
-    /// Acknowledges an eventual-mode write only after it is on disk. By default the node syncs once a
-    /// second. Strong mode always syncs first. Needs [`data_dir`](Self::data_dir).
+    /// Whether an eventual-mode write is acknowledged only after it is on disk. That is the default with a
+    /// [`data_dir`](Self::data_dir), which `true` needs. With `false` the node syncs once a second, and a crash can
+    /// lose acknowledged writes. Strong mode always syncs first.
     pub fn sync_every_write(self, enabled: bool) -> Self {
-        Self { syncs_every_write: enabled, ..self }
+        let durability = if enabled { Durability::Always } else { Durability::Interval };
+        Self { durability: Some(durability), ..self }
     }
 
     /// Creates a cluster with a new secret, unless the data directory keeps one already. [`Db::invite`] adds members.
@@ -280,7 +282,7 @@ impl Builder {
             "`create` and `join` obtain the secret: remove `secret_file`"
         } else if is_loopback && self.discovery == Some(true) {
             "discovery needs `create`, `join` or `secret_file`, and a `listen` address that is not loopback"
-        } else if self.syncs_every_write && self.data_dir.is_none() {
+        } else if self.durability == Some(Durability::Always) && self.data_dir.is_none() {
             "`sync_every_write` needs `data_dir`"
         } else if self.password.as_ref().is_some_and(|password| password.matches(b"")) {
             "the password is empty"
@@ -324,10 +326,9 @@ impl Builder {
         config.discovery = self.has_discovery();
         config.expects_peers = !self.peers.is_empty();
         config.voters = self.voters.unwrap_or(config.voters);
-        config.storage = self.data_dir.as_ref().map(StorageConfig::new);
-        if let Some(storage) = config.storage.as_mut().filter(|_| self.syncs_every_write) {
-            storage.durability = Durability::Always;
-        }
+        let durability = self.durability.unwrap_or_default();
+        config.storage =
+            self.data_dir.as_ref().map(|it| StorageConfig { durability, ..StorageConfig::new(it) });
         Ok(config)
     }
 

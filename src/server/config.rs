@@ -127,7 +127,7 @@ pub struct StorageConfig {
     pub directory: PathBuf,
     /// When writes become durable; [`Durability::None`] is for nodes without a directory.
     pub durability: Durability,
-    /// The time between two syncs with [`Durability::Interval`].
+    /// How long records stay unsynced if no reply waits for them: peers' writes, and all with [`Durability::Interval`].
     pub sync_interval: Duration,
     /// Whether to start in spite of damage, with whatever can be read; the rest comes from peers.
     pub salvage: bool,
@@ -138,7 +138,7 @@ impl StorageConfig {
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self {
             directory: directory.into(),
-            durability: Durability::Interval,
+            durability: Durability::default(),
             sync_interval: Duration::from_secs(1),
             salvage: false,
         }

@@ -578,7 +578,7 @@ impl HostContext<'_> {
             self.disk.append(shard, append);
             replica.journal_position = self.disk.end();
         }
-        // `append.awaited` means that the records include a write of this node, and `append.urgent` that they need a
+        // `append.awaited` means that the records include a client's write, and `append.urgent` that they need a
         // sync at once. A `Defect` is an injected bug.
         let replies_await_sync = append.awaited
             && self.plan.settings.durability == Durability::Always

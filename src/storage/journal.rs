@@ -34,7 +34,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crc32c::crc32c;
 use event_listener::{Event, Listener};
@@ -45,6 +45,7 @@ use super::error::{Rejected, Stopped, StorageError};
 use super::frame::{self, FRAME_HEADER_BYTES, Kind, PAYLOAD_BYTES_MAX};
 use super::recovery::{self, Progress, RecoveredFrame, Recovery};
 use super::space::Space;
+use super::stall::Stall;
 use super::writer;
 use crate::lock::{Condvar, Mutex};
 
@@ -165,8 +166,7 @@ pub(super) struct Shared {
     /// The position up to which the written records are synced to disk. After a gap it runs ahead of
     /// `durable_position`, because recovery could not use those records yet.
     pub(super) synced_position: AtomicU64,
-    /// Since when the syncing thread has been writing or syncing without making progress.
-    pub(super) busy_since: Mutex<Option<Instant>>,
+    pub(super) stall: Stall,
     pub(super) counters: Counters,
 }
 
@@ -186,6 +186,8 @@ pub(super) struct Queue {
     pub(super) gap_count: u64,
     /// Whether a caller has requested a sync ahead of the interval.
     pub(super) must_sync: bool,
+    /// The size of the records that clients wait for, and that no sync has taken yet.
+    pub(super) awaited_bytes: usize,
     pub(super) must_close: bool,
     /// Whether a snapshot has requested a new segment.
     pub(super) must_rotate: bool,
@@ -280,7 +282,7 @@ impl Journal {
             segment_begun: Event::new(),
             durable_position: AtomicU64::new(0),
             synced_position: AtomicU64::new(0),
-            busy_since: Mutex::default(),
+            stall: Stall::default(),
             counters: Counters::new(
                 std::mem::take(&mut plan.segment_lengths),
                 std::mem::take(&mut plan.snapshot_lengths),
@@ -412,6 +414,17 @@ impl Journal {
         self.shared.request(|queue| queue.must_sync = true);
     }
 
+    /// Requests a sync for clients that wait for the last `bytes` of records. It may [wait](super::group_commit) a
+    /// moment for other clients.
+    pub(crate) fn sync_for_clients(&self, bytes: usize) {
+        let mut queue = self.shared.queue.lock();
+        queue.awaited_bytes += bytes;
+        if std::mem::replace(&mut queue.sleep, WriterSleep::Awake) != WriterSleep::Awake {
+            drop(queue);
+            self.shared.work_arrived.notify_one();
+        }
+    }
+
     /// Returns the journal's current state.
     pub fn state(&self) -> State {
         self.shared.queue.lock().state.clone()
@@ -482,9 +495,10 @@ impl Journal {
         is_due
     }
 
-    /// Returns for how long the disk has kept the syncing thread waiting.
-    pub(crate) fn stalled_for(&self) -> Duration {
-        self.shared.busy_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+    /// Returns whether, and since when, the disk keeps the syncing thread waiting.
+    #[inline]
+    pub(crate) fn stall(&self) -> &Stall {
+        &self.shared.stall
     }
 
     /// Returns the journal's statistics.
@@ -599,6 +613,7 @@ impl Queue {
             state: State::Open,
             gap_count: 0,
             must_sync: false,
+            awaited_bytes: 0,
             must_close: false,
             must_rotate: false,
             rotation_result: None,

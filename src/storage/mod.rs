@@ -40,6 +40,7 @@
 //!   `examine`: checks a directory without changing it.
 //! - `frame`: the on-disk encoding of a record. `segment`: the journal's files. `window`: reads large files.
 //! - `journal`: the handle. `writer`: its thread. `prepare`: preallocates the next segment. `counts`: metrics.
+//!   `group_commit`: when clients' writes are synced. `stall`: whether the disk hangs.
 //! - `budget`: how the disk's space is divided. `space`: measures it. `budget_tests` runs both on a `modelled_disk`.
 //! - `backup`: the self-verifying stream format of backups.
 //! - `snapshot`: writes and reads snapshots. `recovery`: replays a directory.
@@ -63,6 +64,7 @@ mod directory;
 mod error;
 mod examine;
 mod frame;
+mod group_commit;
 mod journal;
 #[cfg(test)]
 mod modelled_disk;
@@ -72,6 +74,7 @@ mod salvage;
 mod segment;
 mod snapshot;
 mod space;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod window;

@@ -28,6 +28,7 @@ use std::{fs, io};
 use super::directory::{JournalLease, write_required_segment};
 use super::error::{Stopped, StorageError, is_out_of_space};
 use super::frame::{self, Kind};
+use super::group_commit::Group;
 use super::journal::{
     JournalOptions, OnDurable, Position, Queue, Shared, State, Sync, WRITE_BATCH_BYTES, WriterSleep,
 };
@@ -105,6 +106,10 @@ struct Writer {
     batch_until: Option<Instant>,
     /// When to check for free space again.
     space_check_at: Option<Instant>,
+    /// The size of the records in the present work that clients wait for.
+    awaited_bytes: usize,
+    /// The clients whose next writes the next sync expects.
+    group: Option<Group>,
 }
 
 /// Creates the first segment and starts the thread.
@@ -135,6 +140,8 @@ pub(super) fn start(
         unsynced_since: None,
         batch_until: None,
         space_check_at: None,
+        awaited_bytes: 0,
+        group: None,
     };
     // The records that a salvage has skipped are a gap before the first segment.
     match writer.open_segment(options.salvage) {
@@ -175,9 +182,9 @@ impl Writer {
         loop {
             let work = self.wait_for_work();
             let must_close = work.must_close;
-            *self.shared.busy_since.lock() = Some(Instant::now());
+            self.shared.stall.record_step(true);
             self.perform(work);
-            *self.shared.busy_since.lock() = None;
+            self.shared.stall.record_step(false);
             if must_close {
                 return;
             }
@@ -201,7 +208,9 @@ impl Writer {
                 WriterSleep::UntilBatch
             };
             let sync_at = self.next_sync_at();
-            match [self.batch_until, sync_at, self.space_check_at].into_iter().flatten().min() {
+            let group_until = self.group.filter(|_| queue.awaited_bytes > 0).map(|it| it.until);
+            let deadlines = [self.batch_until, sync_at, group_until, self.space_check_at];
+            match deadlines.into_iter().flatten().min() {
                 Some(until) => queue = shared.work_arrived.wait_until(queue, until),
                 None => queue = shared.work_arrived.wait(queue),
             }
@@ -235,15 +244,18 @@ impl Writer {
             || queue.must_rotate
             || queue.must_sync
             || queue.snapshot_done_at_gap_count.is_some();
+        let is_awaited = queue.awaited_bytes > 0
+            && !self.group.is_some_and(|it| it.is_gathering(queue.awaited_bytes, now));
         let is_retry_due = self.space_check_at.is_some_and(|at| now >= at);
-        if !(is_sync_due || is_write_due || is_requested || is_retry_due) {
+        if !(is_sync_due || is_write_due || is_requested || is_awaited || is_retry_due) {
             return None;
         }
         // Set the next `batch_until` now. The thread then wakes up by its own timer, so that under steady load no
         // append has to wake it.
         self.batch_until =
             matches!(self.sync_policy, Sync::Interval(_)).then(|| now + WRITE_BATCH_WINDOW);
-        let sync_now = std::mem::take(&mut queue.must_sync);
+        self.awaited_bytes = std::mem::take(&mut queue.awaited_bytes);
+        let sync_now = std::mem::take(&mut queue.must_sync) || self.awaited_bytes > 0;
         Some(Work {
             chunks: std::mem::take(&mut queue.chunks),
             bytes: queue.pending_bytes,
@@ -353,7 +365,11 @@ impl Writer {
         segment.sync().map_err(|error| {
             JournalWriteFailure::Failed(format!("cannot sync {}: {error}", segment.path.display()))
         })?;
-        self.shared.counters.record_sync(began.elapsed());
+        let ended = Instant::now();
+        self.shared.counters.record_sync(ended - began);
+        // Count before any reply leaves, or a client's next write would count as another client's.
+        let bytes = self.awaited_bytes + self.shared.queue.lock().awaited_bytes;
+        self.group = Some(Group::after_sync(bytes, began, ended));
         self.publish_synced();
         Ok(())
     }
@@ -373,11 +389,11 @@ impl Writer {
 
     /// Tells the caller what is durable. The time of its callback is not the disk's.
     fn report_progress(&self) {
-        *self.shared.busy_since.lock() = None;
+        self.shared.stall.record_step(false);
         if !self.has_gap {
             (self.on_durable)(Position(self.synced_position));
         }
-        *self.shared.busy_since.lock() = Some(Instant::now());
+        self.shared.stall.record_step(true);
     }
 
     /// Rotates to the next segment, which must have room for a frame of `frame_bytes`.

@@ -46,7 +46,8 @@ const TAKES: Duration = Duration::from_secs(120);
 
 /// What a node promises, and how that is tried.
 struct Promise {
-    durability: &'static str,
+    /// The value of the flag, which `None` leaves out.
+    durability: Option<&'static str>,
     rounds: usize,
     /// How long clients write before power is lost, in turn: right after the start, too.
     lives_ms: [std::ops::Range<u64>; 2],
@@ -56,9 +57,9 @@ struct Promise {
 
 /// Nothing that was acknowledged is lost with the power.
 #[test]
-fn always_keeps_what_was_acknowledged() {
+fn the_default_keeps_what_was_acknowledged() {
     try_out(&Promise {
-        durability: "always",
+        durability: None,
         rounds: 12,
         lives_ms: [1..150, 500..2_500],
         kept_after: Duration::ZERO,
@@ -71,7 +72,7 @@ fn always_keeps_what_was_acknowledged() {
 #[test]
 fn interval_keeps_all_but_the_end() {
     try_out(&Promise {
-        durability: "interval",
+        durability: Some("interval"),
         rounds: 4,
         lives_ms: [4_000..6_000, 4_000..6_000],
         kept_after: Duration::from_secs(3),

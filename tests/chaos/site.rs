@@ -139,13 +139,20 @@ impl Site {
     }
 
     /// How a node is started here.
-    pub(crate) fn launch(&self, index: usize, durability: &str) -> Launch {
+    pub(crate) fn launch<'a>(
+        &self,
+        index: usize,
+        durability: impl Into<Option<&'a str>>,
+    ) -> Launch {
         let at = |port| SocketAddr::from((self.address(index), port)).to_string();
         let (listen, resp, http) = (at(PEER_PORT), at(RESP_PORT), at(HTTP_PORT));
         let data = self.data(index).display().to_string();
         let secret = self.secret().display().to_string();
         let mut arguments = vec!["--listen", &listen, "--resp", &resp, "--http", &http];
-        arguments.extend(["--data", &data, "--durability", durability, "--secret-file", &secret]);
+        arguments.extend(["--data", &data, "--secret-file", &secret]);
+        if let Some(durability) = durability.into() {
+            arguments.extend(["--durability", durability]);
+        }
         arguments.extend(["--interval", INTERVAL, "--protected-mode", "no", "--discovery", "off"]);
         let mut arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
         if let Some(profile) = &self.profile {

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::common::fleet::{self, Fleet};
 use crate::common::needs::{privileged, tool};
 use crate::common::{
     Client, HungDisk, Launch, NodeProcess, PATIENCE, Reply, eventually, finish, quorumor,
@@ -29,7 +30,8 @@ fn write_until_gone(door: SocketAddr, writer: usize, begun: &AtomicBool) -> Vec<
     loop {
         let key = format!("{writer}:{}", told.len());
         let request = format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n$3\r\nyes\r\n", key.len());
-        if client.try_send(request.as_bytes()).is_err() || client.reply().is_err() {
+        let reply = client.try_send(request.as_bytes()).and_then(|()| client.reply());
+        if !matches!(reply, Ok(Reply::Simple(_))) {
             return told;
         }
         told.push(Instant::now());
@@ -107,6 +109,140 @@ fn always_keeps_what_was_acknowledged() {
     }
 }
 
+/// Kills all nodes at a random moment, under writers at each of them. No flag names a durability.
+fn default_flags_keep_what_was_acknowledged(size: usize, flags: &[&str]) {
+    let seed = crate::common::seed();
+    let (mut rng, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::start(size, flags));
+    for round in 0..4 {
+        let (begun, first_writer) = (AtomicBool::new(false), round * 2 * size);
+        let told: Vec<_> = thread::scope(|scope| {
+            let write = |writer: usize| {
+                let (address, begun) = (fleet.nodes[writer % size].resp, &begun);
+                scope.spawn(move || write_until_gone(address, writer, begun))
+            };
+            let writers: Vec<_> = (first_writer..first_writer + 2 * size).map(write).collect();
+            eventually("the first write", || begun.load(Ordering::Acquire).then_some(()));
+            thread::sleep(Duration::from_millis(rng.u64(100..600)));
+            fleet.nodes.iter_mut().for_each(NodeProcess::kill);
+            writers.into_iter().map(|writer| writer.join().expect("no panic").len()).collect()
+        });
+        fleet.nodes.iter_mut().for_each(|node| node.start_again(&[]));
+        fleet.await_ready();
+        fleet.await_serving();
+        let mut client = fleet.nodes[round % size].client();
+        for (writer, count) in (first_writer..).zip(told) {
+            for key in (0..count).map(|number| format!("{writer}:{number}")) {
+                eventually(&format!("{key} of {count}, with seed {seed}"), || {
+                    (client.ask(&["GET", &key]) == Reply::Bulk("yes".into())).then_some(())
+                });
+            }
+        }
+    }
+}
+
+#[test]
+fn default_flags_survive_a_kill_alone() {
+    default_flags_keep_what_was_acknowledged(1, &[]);
+}
+
+#[test]
+fn default_flags_survive_a_kill_of_all_peers() {
+    default_flags_keep_what_was_acknowledged(3, &[]);
+}
+
+#[test]
+fn default_flags_survive_a_kill_with_shards() {
+    default_flags_keep_what_was_acknowledged(3, &["--shards=4", "--replicas=2"]);
+}
+
+/// A peer has a write whose sync hangs, also if enough clients wait for the event loop to wait with them.
+#[test]
+fn pushes_do_not_wait_for_the_sync() {
+    let fleet = Fleet::start(2, &["--interval=1h"]);
+    let _hung = HungDisk::of(&fleet.nodes[0]);
+    let mut clients = Vec::from_iter((0..16).map(|_| fleet.nodes[0].client()));
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.send(format!("SET {number} yes\r\n").as_bytes());
+    }
+    eventually("the pushes", || {
+        (fleet.nodes[1].ask(&["DBSIZE"]) == Reply::Integer(16)).then_some(())
+    });
+}
+
+/// The writer syncs for each write. Its peer evicts a key for each, and still syncs only by the interval.
+#[test]
+fn only_a_client_s_write_causes_a_sync() {
+    let writer = NodeProcess::start("writer", &[]);
+    let flags = ["--max-memory=4MiB", "--maxmemory-policy=allkeys-lru", "--sync-interval=10m"];
+    let peer = NodeProcess::start_with("peer", &[writer.listen], &flags);
+    peer.await_ready();
+    let syncs = |node: &NodeProcess| node.status()["storage"]["syncs"].as_u64().expect("a count");
+    let (before, mut client, value) =
+        ([&writer, &peer].map(syncs), writer.client(), ".".repeat(50_000));
+    for number in 0..300 {
+        assert_eq!(client.ask(&["SET", &number.to_string(), &value]).text(), "OK");
+        // Each eviction is then a write of its own.
+        thread::sleep(Duration::from_millis(10));
+    }
+    eventually("evictions", || {
+        matches!(peer.ask(&["DBSIZE"]), Reply::Integer(..100)).then_some(())
+    });
+    let (at_writer, at_peer) = (syncs(&writer) - before[0], syncs(&peer) - before[1]);
+    assert!(at_writer >= 300 && at_peer < 30, "{at_writer} and {at_peer} syncs");
+}
+
+fn await_stall(node: &NodeProcess) {
+    eventually("the stall to be reported", || {
+        node.get("/ready").contains("has not finished a write").then_some(())
+    });
+}
+
+/// Once a sync has stalled, a write is refused before it is applied, and so is a delete.
+#[test]
+fn a_stalled_disk_refuses_all_writes() {
+    let node = NodeProcess::start("hung", &[]);
+    assert_eq!(node.ask(&["SET", "before", "yes"]).text(), "OK");
+    let (hung, mut first) = (HungDisk::of(&node), node.client());
+    first.send(b"SET first yes\r\n");
+    await_stall(&node);
+    for request in [&["SET", "before", "no"][..], &["DEL", "before"], &["FLUSHALL"]] {
+        let reply = node.ask(request);
+        assert!(matches!(&reply, Reply::Error(text) if text.starts_with("MISCONF")), "{reply:?}");
+    }
+    assert_eq!(node.ask(&["GET", "before"]).text(), "yes");
+    drop(hung);
+    assert_eq!(first.reply().expect("the reply that was held back").text(), "OK");
+    assert_eq!(node.ask(&["DEL", "before"]), Reply::Integer(1));
+}
+
+/// Every shard keeps a majority, so that all writes at all nodes succeed.
+fn other_replicas_take_a_stalled_disk_s_writes(mode: &str) {
+    let fleet = Fleet::start(4, &["--shards=12", "--replicas=3"]);
+    fleet.await_rest();
+    fleet::switch(&fleet.nodes[0], &[mode]);
+    fleet.nodes.iter().for_each(|node| fleet::await_mode(node, mode));
+    let _hung = HungDisk::of(&fleet.nodes[0]);
+    let mut first = fleet.nodes[0].client();
+    (0..30).for_each(|number| first.send(format!("SET first:{number} yes\r\n").as_bytes()));
+    await_stall(&fleet.nodes[0]);
+    for node in &fleet.nodes {
+        for key in (0..30).map(|number| format!("{}:{number}", node.name())) {
+            assert_eq!(node.ask(&["SET", &key, "yes"]), Reply::Simple("OK".into()), "{key}");
+            assert_eq!(node.ask(&["DEL", &key]), Reply::Integer(1), "{key}");
+        }
+    }
+}
+
+#[test]
+fn other_replicas_take_a_stalled_disk_s_writes_in_eventual_mode() {
+    other_replicas_take_a_stalled_disk_s_writes("eventual");
+}
+
+#[test]
+fn other_replicas_take_a_stalled_disk_s_writes_in_strong_mode() {
+    other_replicas_take_a_stalled_disk_s_writes("strong");
+}
+
 /// What is left after a kill is what was written up to some moment: of each client's writes the first
 /// ones, without a gap. That moment is shortly before the kill, since what is written is handed to the
 /// system at once and not only when it is synced: here it never is.
@@ -167,7 +303,7 @@ impl Traced {
         let words = |parts: &[&[&str]]| parts.concat().into_iter().map(str::to_owned).collect();
         let node = NodeProcess::launch(Launch {
             through: words(&[&strace, &[&trace], options, &["--"]]),
-            ..Launch::on_loopback("traced", &[], &["--data", &data, "--durability", "always"])
+            ..Launch::on_loopback("traced", &[], &["--data", &data])
         });
         Self { node, data, trace, _folder: folder }
     }

@@ -164,6 +164,10 @@ impl Completions {
         self.push(completion);
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.lock().is_empty()
+    }
+
     /// Whether so many messages are queued that publishers should be throttled.
     pub(super) fn is_behind(&self) -> bool {
         self.broadcast_bytes.load(Ordering::Relaxed) > BROADCAST_BYTES_MAX / 2

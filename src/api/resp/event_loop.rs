@@ -45,9 +45,9 @@ use super::session::Wait;
 use super::shared::Shared;
 use crate::net::{Cork, pressure};
 use crate::protocol::wire::outcome::{Outcome, Token};
+use crate::server::Position;
 use crate::server::requests::batch::Batch;
 use crate::server::requests::locks::{EventThread, OwnReplicas};
-use crate::server::{Journaled, Position};
 use crate::task;
 
 mod accepting;
@@ -125,8 +125,6 @@ pub(super) struct EventLoop {
     drained_completions: Vec<Completion>,
     /// The deadline of a graceful shutdown, once it has begun.
     close_deadline: Option<Instant>,
-    /// Journal syncs are reported to the completion queue until this is dropped.
-    _sync_subscription: Arc<Journaled>,
     /// The task that redirects Sentinel clients. Only the accepting loop runs it.
     failover_task: Option<JoinHandle<()>>,
 }
@@ -141,9 +139,6 @@ impl EventLoop {
         if let Some(listening_socket) = &mut listening_socket {
             registry.register(listening_socket, LISTENING_SOCKET, Interest::READABLE)?;
         }
-        let completions = Arc::clone(&shared.thread.completions);
-        let sync_subscription =
-            shared.node().home().when_journaled(move || completions.notify_synced());
         let spawn_failover = || task::spawn(Box::pin(failover::run(Arc::clone(&shared))));
         let waker = Arc::clone(&shared.thread.completions).into();
         Ok(Self {
@@ -168,7 +163,6 @@ impl EventLoop {
             reply_buffers: Vec::new(),
             drained_completions: Vec::new(),
             close_deadline: None,
-            _sync_subscription: sync_subscription,
         })
     }
 
@@ -194,6 +188,8 @@ impl EventLoop {
         // If most clients wait for the same sync, ignore the sockets until it ends. If that wait times out, the disk is
         // slow: do not wait again until another tick leaves most of its connections waiting for a sync.
         if self.should_await_sync && self.sync_waiters.len() >= SYNC_WAITERS_MIN {
+            // Pushes never wait for a sync.
+            pressure::stop_input();
             self.should_await_sync = self.shared.thread.completions.await_sync(SYNC_WAIT_MAX);
         }
         // A batch may delay the push of its writes to the peers, so that they can go out together with the next batch's

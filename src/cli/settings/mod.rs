@@ -112,12 +112,12 @@ pub struct Settings {
     pub(super) data: Option<PathBuf>,
 
     /// When writes are synced to disk: always (before the reply), interval (within
-    /// --sync-interval), none (memory only) [default: interval].
+    /// --sync-interval), none (memory only) [default: always].
     #[arg(long, value_name = "WHEN", env = "QUORUMOR_DURABILITY")]
     #[serde(deserialize_with = "file::value")]
     pub(super) durability: Option<Durability>,
 
-    /// The time between two syncs with --durability interval [default: 1s].
+    /// How soon peers' writes are synced, and with --durability interval all writes [default: 1s].
     #[arg(long, value_name = "TIME", env = "QUORUMOR_SYNC_INTERVAL")]
     #[serde(deserialize_with = "file::value")]
     pub(super) sync_interval: Option<Interval>,

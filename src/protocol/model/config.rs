@@ -66,9 +66,9 @@ pub const VOTERS_DEFAULT: usize = 5;
 #[serde(rename_all = "kebab-case")]
 pub enum Durability {
     /// Before they are acknowledged. No crash loses an acknowledged write.
+    #[default]
     Always,
     /// Within an interval. In eventual mode, a crash may lose the latest writes, unless peers have them.
-    #[default]
     Interval,
     /// Never. The data is only in memory and is lost when the process exits.
     None,

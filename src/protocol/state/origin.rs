@@ -30,8 +30,6 @@ impl Replicated {
         (self.lamport, self.seq) = (write.stamp.lamport, write.last_dot().seq);
         if self.has_journal() {
             self.reserve_lamport_counters(output);
-            // The client's reply may have to wait until these records are durable.
-            output.append.awaited = true;
         }
         self.counters.writes_local += write.request_count() as u64;
     }

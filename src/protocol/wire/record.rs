@@ -100,8 +100,8 @@ const KIND_REAPPLIED: u8 = 25;
 pub struct Append {
     /// The encoded records, concatenated, and divided into [pieces](Self::pieces).
     pub records: Vec<u8>,
-    /// Whether the records include a write that this node has issued. Replies to clients may then have to wait until
-    /// the records are durable.
+    /// Whether the records include a write that this node has issued for a client. Its reply may then have to wait
+    /// until the records are durable.
     pub awaited: bool,
     /// Whether the records must be synced at once, regardless of the sync interval, for example because a quorum may be
     /// waiting for them.

@@ -12,7 +12,7 @@ use smallvec::smallvec;
 
 use crate::protocol::command::flush;
 use crate::protocol::command::operation::{Answer, Mode, Moment};
-use crate::protocol::command::task::{Task, TaskResult};
+use crate::protocol::command::task::{Step, Task, TaskResult};
 use crate::protocol::gossip::Gossip;
 use crate::protocol::lifecycle::expiry::{Expiry, watermarks_cell};
 use crate::protocol::lifecycle::roster::Roster;
@@ -68,6 +68,9 @@ impl WritePath<'_> {
         } else {
             self.write(now, cells, output)
         };
+        if !matches!(task.step, Step::Evict { .. } | Step::Sweep(_)) {
+            self.await_sync(&written, output);
+        }
         let effects = effects.filter(|_| written.is_ok());
         Outcome { effects, ..outcome_of_write(written, answer) }
     }
@@ -84,7 +87,15 @@ impl WritePath<'_> {
     ) -> Outcome {
         let wall = self.expiry.evaluation_time(self.state, wall);
         let cell = self.state.cell_write(key, Content::from(value), wall);
-        outcome_of_write(self.write_if_room(now, smallvec![cell], output), Answer::Ok)
+        let written = self.write_if_room(now, smallvec![cell], output);
+        self.await_sync(&written, output);
+        outcome_of_write(written, Answer::Ok)
+    }
+
+    /// Notes that a client's reply depends on the output's records. Housekeeping has no reply, and so causes no sync.
+    #[inline]
+    fn await_sync(&self, written: &WriteResult, output: &mut Output) {
+        output.append.awaited |= matches!(written, Ok(Some(_))) && self.state.has_journal();
     }
 
     /// Like [`Self::write`], but at the memory limit it accepts only deletes.

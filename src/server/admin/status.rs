@@ -111,7 +111,7 @@ pub struct StorageStatus {
     pub directory: String,
     /// When writes become durable.
     pub durability: Durability,
-    /// The time between two syncs of the journal to disk, unless every write waits for one.
+    /// How long records stay unsynced if no reply waits for them.
     #[serde(serialize_with = "in_seconds", rename = "sync_interval_seconds")]
     pub sync_interval: Duration,
     /// Bytes on disk.

@@ -10,10 +10,10 @@
 //! write's dot, and gossip brings the write back.
 //!
 //! # When the journal is unwritable
-//! While the state is too large for the disk, only writes that add data are refused (`space`). On a full disk, and after
-//! a failed write or sync, all clients' writes are refused with the reason. Reads and gossip continue in memory. When a
-//! snapshot fits again, the node writes one and then accepts writes. A failed sync is never retried, so that refusal
-//! lasts until a restart.
+//! While the state is too large for the disk, only writes that add data are refused (`space`). On a full disk, after
+//! a failed write or sync, and while one hangs, all clients' writes are refused with the reason, before they are
+//! applied. Reads and gossip continue in memory. When a snapshot fits again, the node writes one and then accepts
+//! writes. A failed sync is never retried, so that refusal lasts until a restart.
 //!
 //! # Snapshots
 //! A snapshot is due when the journal has grown, since the last one, by more than the size of the data (half that on an
@@ -41,6 +41,7 @@ use parking_lot::RwLock;
 
 use super::Replica;
 use crate::lock::Mutex;
+use crate::net::tick;
 use crate::protocol::model::config::Durability;
 use crate::protocol::model::id::ShardId;
 use crate::protocol::model::share::Share;
@@ -72,8 +73,15 @@ const DISK_QUEUE_FRACTION: Share = Share { divisor: 16, bytes_min: 8 << 20 };
 /// How often a write that waits for a snapshot checks whether it may go on.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A write or sync that has taken this long is reported like an error of the disk.
-const STALL_MAX: Duration = Duration::from_secs(5);
+/// A write or sync that has taken this long counts as an error of the disk, until it ends. That is sooner than a
+/// forwarded write times out, so that its client's next one is refused here and goes to another replica.
+const STALL_MAX: Duration = Duration::from_secs(4);
+
+/// How often the disk is checked for a stall.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time that the syncing thread gets to finish after the whole process was paused.
+const STALL_GRACE: Duration = Duration::from_millis(250);
 
 /// The durable side of a node: one journal for all its replicas, so that one sync serves them all.
 pub(crate) struct Durable {
@@ -191,10 +199,17 @@ impl Durable {
         self.journal.is_open()
     }
 
+    /// Whether the disk hangs.
+    #[inline]
+    pub(super) fn is_stalled(&self) -> bool {
+        self.journal.stall().is_declared()
+    }
+
     /// Whether clients' writes are accepted. After a gap their replies wait for the snapshot, unless that has failed.
     #[inline]
     pub(super) fn takes_writes(&self) -> bool {
         match self.journal.state() {
+            _ if self.is_stalled() => false,
             State::Open => true,
             State::CatchingUp => self.snapshot_error.lock().is_none(),
             _ => false,
@@ -217,17 +232,15 @@ impl Durable {
         }
     }
 
-    /// Returns why the journal takes no writes of clients, if it does not. They are refused, or wait for a disk that
-    /// hangs. `has_peers` says whether keys can be deleted elsewhere.
+    /// Returns why the journal takes no writes of clients, if it does not. `has_peers` says whether keys can be
+    /// deleted elsewhere.
     fn refusal(&self, has_peers: impl FnOnce() -> bool) -> Option<String> {
         match self.journal.state() {
-            State::Open | State::CatchingUp if self.journal.stalled_for() >= STALL_MAX => {
-                Some(format!(
-                    "the disk of {} has not finished a write for {} s, and writes wait for it; check the disk",
-                    self.journal.directory().path().display(),
-                    self.journal.stalled_for().as_secs()
-                ))
-            }
+            State::Open | State::CatchingUp if self.is_stalled() => Some(format!(
+                "the disk of {} has not finished a write for {} s; check the disk",
+                self.journal.directory().path().display(),
+                self.journal.stall().busy_since()?.elapsed().as_secs()
+            )),
             State::Open => None,
             State::Full { reason } => Some(format!(
                 "no space in the data directory: {} ({reason})",
@@ -377,6 +390,18 @@ pub(crate) async fn wake_synced_clients(weak: Weak<Replica>) {
             listener
         };
         listener.await;
+    }
+}
+
+/// A task that declares a stall once a write or sync has taken `STALL_MAX`.
+pub(crate) async fn watch_for_stalls(weak: Weak<Replica>, journal: Journal) {
+    while weak.strong_count() > 0 && journal.state() != State::Closed {
+        tick(STALL_CHECK_INTERVAL).await;
+        if let Some(since) = journal.stall().busy_since().filter(|it| it.elapsed() >= STALL_MAX / 2)
+        {
+            Timer::after(STALL_MAX.saturating_sub(since.elapsed()).max(STALL_GRACE)).await;
+            journal.stall().declare(since);
+        }
     }
 }
 

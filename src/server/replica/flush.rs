@@ -48,7 +48,7 @@ impl Replica {
     #[inline]
     pub(super) fn disk(&self) -> Disk {
         match &self.durable {
-            Some(durable) if !durable.is_open() => Disk::Unwritable,
+            Some(durable) if !durable.is_open() || durable.is_stalled() => Disk::Unwritable,
             Some(durable) if durable.is_short_of_space() => Disk::LowSpace,
             _ => Disk::Writable,
         }

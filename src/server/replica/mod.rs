@@ -188,6 +188,7 @@ impl Replica {
             // wait.
             let journal = durable.journal.unguarded();
             task::spawn(durable::wake_synced_clients(weak()));
+            task::spawn(durable::watch_for_stalls(weak(), journal.clone()));
             task::spawn(durable::watch_journal_state(weak(), journal));
             task::spawn(durable::compact::compact_periodically(weak()));
         }

@@ -101,7 +101,7 @@ pub(crate) fn run(
     let switches_mode = has_default_settings || rng.u8(..3) == 0;
     if scenario == Scenario::Losses {
         conditions.durability =
-            if rng.u8(..4) == 0 { Durability::Always } else { Durability::default() };
+            if rng.u8(..4) == 0 { Durability::Always } else { Durability::Interval };
         conditions.switches_by_flag = rng.bool();
     }
     let mut driver = Driver {

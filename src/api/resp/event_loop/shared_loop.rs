@@ -4,7 +4,8 @@
 //! Waking the listener thread takes longer than sending a reply. A thread that delivers a single short answer from the
 //! shard therefore sends it to the client itself. Several answers are left to the listener thread, because the
 //! delivering thread must move on to the next log slot. A single short batch of keyspace notifications or of a
-//! peer's pub/sub messages is also sent directly, while there are few subscribers.
+//! peer's pub/sub messages is also sent directly, while there are few subscribers. The journal's thread answers a lone
+//! client that waits for its sync.
 //!
 //! Invariants:
 //! - A thread that replies directly never waits for the event loop's mutex, executes no request, and does not lock the
@@ -39,7 +40,10 @@ impl SharedEventLoop {
     }
 
     /// Runs the event loop on the current thread until the listener closes.
-    pub(in crate::api::resp) fn run(&self, mut event_loop: EventLoop, mut poll: Poll) {
+    pub(in crate::api::resp) fn run(self: Arc<Self>, mut event_loop: EventLoop, mut poll: Poll) {
+        let this = Arc::clone(&self);
+        let _subscription =
+            event_loop.shared.node().home().when_journaled(move || this.on_synced());
         let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
             let timeout = event_loop.prepare_to_park();
@@ -76,19 +80,46 @@ impl SharedEventLoop {
     /// Sends a reply from the calling thread, if a single short answer or message is all that is queued. Returns
     /// whether the listener thread may stay parked.
     fn try_reply_directly(&self) -> bool {
+        self.while_parked(|event_loop| {
+            let shared = &event_loop.shared;
+            let takes_messages = || shared.subscriptions.are_few() && !shared.monitors.is_active();
+            match self.completions.take_single_short(takes_messages) {
+                Some(Completion::Outcome(token, outcome)) => event_loop.on_outcome(token, outcome),
+                Some(messages) => event_loop.deliver_now(messages),
+                None => return false,
+            }
+            true
+        })
+    }
+
+    /// Called when the journal has synced or stopped. If only one client waits for that, sends its replies from the
+    /// calling thread.
+    fn on_synced(&self) {
+        let mut has_replied = false;
+        let may_stay_parked = self.while_parked(|event_loop| {
+            has_replied = event_loop.sync_waiters.len() == 1 && self.completions.is_empty();
+            if has_replied {
+                event_loop.send_durable_replies();
+            }
+            has_replied
+        });
+        if !has_replied {
+            self.completions.notify_synced();
+        } else if !may_stay_parked {
+            self.completions.unpark();
+        }
+    }
+
+    /// Calls `reply` if the loop is parked, which returns whether it has done all that was to do. Returns whether the
+    /// listener thread may stay parked.
+    fn while_parked(&self, reply: impl FnOnce(&mut EventLoop) -> bool) -> bool {
         let mut guard = self.event_loop.try_lock();
         let Some(Some(event_loop)) = guard.as_deref_mut() else { return false };
-        let (timer_count, subscriptions) =
-            (event_loop.timers.len(), &event_loop.shared.subscriptions);
-        let takes_messages = || subscriptions.are_few() && !event_loop.shared.monitors.is_active();
-        match self.completions.take_single_short(takes_messages) {
-            Some(Completion::Outcome(token, outcome)) => event_loop.on_outcome(token, outcome),
-            Some(messages) => event_loop.deliver_now(messages),
-            None => return false,
-        }
+        let timer_count = event_loop.timers.len();
         // The listener thread must wake up if the reply has made a connection ready or set a timer, or during a
         // shutdown.
-        event_loop.ready_queue.is_empty()
+        reply(event_loop)
+            && event_loop.ready_queue.is_empty()
             && event_loop.timers.len() == timer_count
             && event_loop.close_deadline.is_none()
     }

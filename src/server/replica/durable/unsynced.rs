@@ -58,12 +58,15 @@ impl Replica {
             let mut appends = self.unsynced.appends.lock();
             // `awaited`: a client's write is among the records. `urgent`: a quorum may be waiting for them.
             let always_waits = durable.durability == Durability::Always && append.awaited;
-            let sync_now = always_waits || append.urgent;
-            if !append.records.is_empty() {
+            let (bytes, sync_now) = (append.records.len(), append.urgent);
+            if bytes > 0 {
                 appends.last_position =
                     self.write_frames(durable, append, &mut appends.frame_buffer, sync_now);
             } else if sync_now {
                 journal.sync_now();
+            }
+            if always_waits && !sync_now {
+                journal.sync_for_clients(bytes.max(1));
             }
             let last_position = appends.last_position;
             if let Some(token) = append.tell {
