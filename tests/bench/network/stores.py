@@ -147,7 +147,9 @@ class Quorumor(Store):
     def command(self, host: str) -> str:
         return (
             f"{self.program} node --name {host} --consistency {self.mode} --secret-file ../secret --protected-mode no "
-            f"--listen {host}:{self.port} --resp {host}:{self.port + 1} --http 0.0.0.0:{self.port + 2}"
+            f"--listen {host}:{self.port} --resp {host}:{self.port + 1} --http 0.0.0.0:{self.port + 2} "
+            # Valkey's default does not sync before it replies either. Strong mode always does.
+            "--durability interval"
         )
 
     def connect(self, host: str) -> Client:

@@ -1,8 +1,10 @@
-//! In-memory clusters of either store, with their replication lag and their memory.
+//! Clusters of either store, with their replication lag and their memory.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
+
+use quorumor::types::Durability;
 
 use crate::common::bench::{Quorumor, Server};
 use crate::common::servers::{STRONG, await_replication, primary};
@@ -44,23 +46,27 @@ impl System<'_> {
         }
     }
 
-    /// Starts nodes and waits until they replicate.
+    /// Starts nodes in memory, and waits until they replicate.
     pub(crate) fn start(self, size: usize) -> Cluster {
+        self.start_with(size, Durability::None)
+    }
+
+    pub(crate) fn start_with(self, size: usize, durability: Durability) -> Cluster {
         let servers = match self {
             Self::Eventual(binary) | Self::Beside(binary) => {
-                Quorumor::start(binary, size, "--durability none --conditional-writes local")
-                    .servers
+                let flags = format!("--durability {durability} --conditional-writes local");
+                Quorumor::start(binary, size, &flags).servers
             }
             Self::Strong(binary) => {
-                let flags = format!("--durability none {}", STRONG.join(" "));
+                let flags = format!("--durability {durability} {}", STRONG.join(" "));
                 let mut servers = Quorumor::start(binary, size, &flags).servers;
                 await_replication(&servers.iter().map(|it| it.redis).collect::<Vec<_>>());
                 let primary = primary(&servers, |server| server.json("/status"));
                 servers.swap(0, primary);
                 servers
             }
-            Self::Valkey(binary) => valkey(binary, size, false),
-            Self::ValkeyTls(binary) => valkey(binary, size, true),
+            Self::Valkey(binary) => valkey(binary, size, false, durability),
+            Self::ValkeyTls(binary) => valkey(binary, size, true, durability),
         };
         let cluster =
             Cluster { servers, reorders: matches!(self, Self::Eventual(_) | Self::Beside(_)) };
@@ -70,7 +76,7 @@ impl System<'_> {
 }
 
 /// A primary and its replicas. Without a limit on their buffers, a replica that lags is not made to resync.
-fn valkey(binary: &str, size: usize, has_tls: bool) -> Vec<Server> {
+fn valkey(binary: &str, size: usize, has_tls: bool, durability: Durability) -> Vec<Server> {
     let (folder, tls_port) = (tempfile::tempdir().unwrap(), crate::common::free_port());
     let (pem, made) =
         (folder.path().join("tls.pem"), rcgen::generate_simple_self_signed([]).unwrap());
@@ -87,6 +93,12 @@ fn valkey(binary: &str, size: usize, has_tls: bool) -> Vec<Server> {
                 command.args(["--replicaof", "127.0.0.1", &port.to_string()]);
             } else if has_tls {
                 command.args(["--tls-port", &tls_port.to_string()]);
+            }
+            if durability != Durability::None {
+                // Like Quorumor's peers, the replicas sync once a second.
+                let syncs_first = durability == Durability::Always && servers.is_empty();
+                let when = if syncs_first { "always" } else { "everysec" };
+                command.args(["--appendonly", "yes", "--appendfsync", when]);
             }
             if has_tls {
                 command.args(["--tls-replication", "yes"]);

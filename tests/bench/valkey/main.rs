@@ -7,6 +7,7 @@
 //! |---|---|
 //! | all | `parts` (speed,memory,pauses,visibility), `binary` (this build), `beside` (another build), `valkey` (valkey-server), `serf` (serf) |
 //! | `speed` | `runs` (3), `n` (500000 requests), `range` (100000 keys), `hashes` (100000) |
+//! | `durable` | `runs` (5), `slow` (yes: again with syncs that take 5 ms longer); it needs a C compiler |
 //! | `memory` | `rounds` (1), `strings` (1000000), `hashes` (100000), `members` (1000000) |
 //! | `pauses` | `runs` (3), `flushed` (500000 keys), `members` (1000000), `fields` (200000) |
 //! | `visibility` | `rounds` (7), `sizes` (5,20), `samples` (100 per slice), `methods` (notified,polled), `range` (100000) |
@@ -23,6 +24,7 @@ mod cluster;
 #[path = "../../common/mod.rs"]
 mod common;
 mod cpu;
+mod durable;
 #[path = "../figures.rs"]
 mod figures;
 mod instructions;
@@ -112,6 +114,7 @@ fn part(name: &str) -> fn(&Settings) {
         "memory" => memory::run,
         "pauses" => pauses::run,
         "visibility" => visibility::run,
+        "durable" => durable::run,
         "large" => large::run,
         "cpu" => cpu::run,
         "instructions" => instructions::run,
