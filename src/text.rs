@@ -105,6 +105,13 @@ pub(crate) fn counted<N: fmt::Display + PartialEq + From<u8>>(number: N, noun: &
     format!("{number} {noun}{}", if number == N::from(1) { "" } else { "s" })
 }
 
+/// Formats a time in milliseconds since 1970, as in `2026-03-01T12:00:00Z`. The format ends with the year 9999.
+pub(crate) fn utc_time(milliseconds: u64) -> String {
+    const SECONDS_MAX: u64 = 253_402_300_799;
+    let since_1970 = std::time::Duration::from_secs((milliseconds / 1_000).min(SECONDS_MAX));
+    humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since_1970).to_string()
+}
+
 fn decode_utf8(bytes: &[u8]) -> Result<String, String> {
     str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
         let newlines = bytes.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n');

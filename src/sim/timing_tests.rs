@@ -8,6 +8,8 @@
 //! A *lock* is a key set with `SET NX PX`. It must never be *short*, that is, expire before its TTL in true time. A
 //! write gets the reply `UNKNOWN` if the node cannot tell its client whether it has taken effect.
 
+mod skew_tests;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -35,7 +37,7 @@ const LOCK_TTL: Duration = Duration::from_secs(2);
 /// The time within which a write must be answered. With its default timeout, redis-py gives up 200 ms later.
 const REPLY_TIME_MAX: Duration = Duration::from_millis(4_800);
 
-/// A cluster in strong mode, with one node more than it has voters.
+/// A cluster for scripted tests. In strong mode it has one node more than it has voters.
 struct TimingCluster {
     world: World,
     /// The voters, with the primary first.
@@ -65,18 +67,41 @@ impl TimingCluster {
     ) -> Self {
         // Start in strong mode, without the check for linearizability (`is_judged`).
         let strong = StrongSettings { starts: true, voters, is_judged: false };
+        let strong = (!is_partitioned).then_some(strong);
+        let mut cluster = Self::start(voters + 1, strong, profile, |setup| {
+            setup.layout = is_partitioned.then(|| Layout::new(1, voters).unwrap());
+            setup.consistency_flag = is_partitioned.then_some(Mode::Strong);
+            change(setup);
+        });
+        let voting = Vec::from_iter(
+            cluster.world.listed_replicas().filter(|(.., replica)| replica.has_vote()),
+        );
+        let (.., first_replica) = voting[0];
+        let primary = first_replica.strong_status().primary.map(index_of);
+        cluster.voters = voting.iter().map(|(node, ..)| *node).collect();
+        cluster.voters.sort_by_key(|node| Some(*node) != primary);
+        assert_eq!(cluster.voters.len(), voters);
+        cluster.non_voter = (0..).find(|it| !cluster.voters.contains(it)).unwrap();
+        cluster
+    }
+
+    /// Starts the nodes, and runs them until they serve. Leaves `voters` and `non_voter` to the caller.
+    fn start(
+        nodes: usize,
+        strong: Option<StrongSettings>,
+        profile: &str,
+        change: impl FnOnce(&mut Setup),
+    ) -> Self {
         let settings = Settings {
             roster: true,
             durability: Durability::Always,
-            strong: (!is_partitioned).then_some(strong),
+            strong,
             ..Settings::default()
         };
         let wires = Wires::Profile(Box::new(Profile::builtin(profile).unwrap()));
-        let plan = Plan::without_acts("timing", 1, voters + 1, settings, wires);
+        let plan = Plan::without_acts("timing", 1, nodes, settings, wires);
         let plan = Plan { detection: FAILURE_DETECTION_DELAY, ..plan };
         let mut setup = Setup {
-            layout: is_partitioned.then(|| Layout::new(1, voters).unwrap()),
-            consistency_flag: is_partitioned.then_some(Mode::Strong),
             has_startup: true,
             logs_some_reads: false,
             sync_time_max: MS / 2,
@@ -93,15 +118,6 @@ impl TimingCluster {
             Self { world, voters: Vec::new(), non_voter: 0, hung_node: None, sent_at, replies };
         cluster.advance(15 * SECOND);
         assert_eq!(cluster.world.unconverged_reason(), None);
-        let voting = Vec::from_iter(
-            cluster.world.listed_replicas().filter(|(.., replica)| replica.has_vote()),
-        );
-        let (.., first_replica) = voting[0];
-        let primary = first_replica.strong_status().primary.map(index_of);
-        cluster.voters = voting.iter().map(|(node, ..)| *node).collect();
-        cluster.voters.sort_by_key(|node| Some(*node) != primary);
-        assert_eq!(cluster.voters.len(), voters);
-        cluster.non_voter = (0..).find(|it| !cluster.voters.contains(it)).unwrap();
         cluster
     }
 
@@ -136,10 +152,13 @@ impl TimingCluster {
 
     /// Sends a command to a node, and returns the token of its reply.
     fn send(&mut self, node: usize, line: &str) -> Token {
+        self.send_command(node, Command::new(line.split(' ')))
+    }
+
+    fn send_command(&mut self, node: usize, command: Command) -> Token {
         let token = Token(self.sent_at.len() as u64);
         self.sent_at.push(self.world.now());
-        self.world
-            .with_host(node, |host| host.submit(vec![(token, Command::new(line.split(' ')))]));
+        self.world.with_host(node, |host| host.submit(vec![(token, command)]));
         self.collect_replies();
         token
     }

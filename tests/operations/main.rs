@@ -9,6 +9,7 @@ mod harness;
 mod backup;
 mod class;
 mod cli;
+mod clocks;
 #[path = "../common/mod.rs"]
 mod common;
 mod conflicts;

@@ -24,6 +24,7 @@ use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::level::{LEVEL_23, LEVEL_24};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
+use crate::protocol::state::peer_clocks::Readings;
 use crate::protocol::strong::mode::LEAVE_OUT_AFTER;
 use crate::protocol::wire::member::State;
 
@@ -68,6 +69,8 @@ pub(crate) struct Draft {
     pub(super) table: Table,
     /// The cluster's wire level.
     pub(super) level: u8,
+    /// The linked nodes' clocks.
+    pub(super) clocks: Readings,
     /// The incarnation of the node's control replica, which goes into the tickets of routed writes.
     pub(super) incarnation: u64,
     /// A cap on the number of voters that a data shard needs in order to serve, so that it does not wait for nodes that
@@ -97,6 +100,8 @@ pub(crate) struct NodeAgent {
     level: u8,
     incarnation: u64,
     wall: WallTime,
+    /// Its readings of the linked nodes' clocks.
+    clocks: Readings,
     /// Where this node's Redis listener is bound.
     pub(crate) redis_address: Option<SocketAddr>,
     /// The table as this node last read it.
@@ -157,6 +162,7 @@ impl NodeAgent {
             level: 0,
             incarnation: 0,
             wall: WallTime(0),
+            clocks: Readings::default(),
             redis_address: None,
             stored_table: Arc::default(),
             up: BTreeSet::new(),
@@ -201,6 +207,7 @@ impl NodeAgent {
         self.is_volatile = !control.state().has_journal();
         (self.level, self.wall) = (control.wire_level(), control.state().wall());
         self.incarnation = control.config().incarnation;
+        self.clocks = control.state().peer_clocks().readings();
         self.up = control.peers().chain([self.me]).collect();
         let departed = control.members().filter(|(_, member)| member.state != State::Active);
         self.departed = departed.map(|(node, _)| node).collect();
@@ -262,6 +269,7 @@ impl NodeAgent {
         Draft {
             table,
             level: self.level,
+            clocks: self.clocks.clone(),
             incarnation: self.incarnation,
             voters_needed_max,
             repairable_shards,

@@ -181,6 +181,7 @@ impl ReplicaAgent {
     ) -> ReplicaDisposition {
         let me = cx.shard.config().node;
         cx.shard.raise_wire_level(draft.level);
+        cx.shard.use_control_clocks(draft.clocks.clone());
         // Tell the shard how many voters it needs before it serves clients. One voter may be missing: with 2 of 3
         // voters, a majority is still 2, so each write gets as many copies as before. `voters_needed_max` lowers the
         // number further if too few nodes are up.

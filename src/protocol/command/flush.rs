@@ -53,7 +53,7 @@ impl Flush {
             for (database, _) in non_empty {
                 cx.put_stored(MARKS_KEY, mark_field(database), Content::from(&b""[..]), None);
             }
-        } else if keys > 0 {
+        } else if keys > 0 || cx.clock_doubt.is_some() {
             cx.flush(|key| self.covers(key));
         }
         Answer::Ok

@@ -23,8 +23,8 @@ use super::context::{Context, Effects};
 use super::direct::{self, ArgumentList};
 use super::flush::{self, Flush};
 use super::operation::{
-    self, Answer, Argument, BATCH_MAX, Execution, Keys, Mode, Moment, Operation, Refused, Text,
-    Version, Why,
+    self, Answer, Argument, BATCH_MAX, ClockDoubt, Execution, Keys, Mode, Moment, Operation,
+    Refused, Text, Version, Why,
 };
 use super::parse::Flags;
 use super::script::Invocation;
@@ -33,6 +33,7 @@ use crate::protocol::model::cell::Cells;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::level::{LEVEL_22, LEVEL_23, LEVEL_26, LEVEL_MAX};
+use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Extent, Limit, Reader, Store};
 
 /// The first byte of a tagged task: MessagePack's `false`, which no encoded operation or restore batch starts with.
@@ -447,10 +448,42 @@ impl<'a> Task<'a> {
         origin: Origin,
         is_out_of_memory: bool,
     ) -> TaskResult {
+        self.perform_and_finish(self.begin(store, moment, mode, origin, is_out_of_memory))
+    }
+
+    /// Like [`Self::execute`] in eventual mode, at a node whose clock is in doubt. `latest` is the latest time on any
+    /// linked node's clock. Returns `None` if the task is a write that depends on which clock is right.
+    pub(crate) fn execute_doubting_clock(
+        &self,
+        store: &Store,
+        moment: Moment,
+        origin: Origin,
+        is_out_of_memory: bool,
+        latest: WallTime,
+    ) -> Option<TaskResult> {
+        let doubt = ClockDoubt::new(latest);
+        let mut cx = self.begin(store, moment, Mode::Eventual, origin, is_out_of_memory);
+        // An eviction may delete any key, and must go on.
+        if self.step.is_write() && !matches!(self.step, Step::Evict { .. }) {
+            cx.clock_doubt = Some(&doubt);
+        }
+        Some(self.perform_and_finish(cx)).filter(|_| !doubt.affects_task())
+    }
+
+    /// Prepares the task's execution under the shard's lock.
+    #[inline]
+    fn begin<'s>(
+        &self,
+        store: &'s Store,
+        moment: Moment,
+        mode: Mode,
+        origin: Origin,
+        is_out_of_memory: bool,
+    ) -> Execution<'s> {
         let mut cx = Execution::new(store.reader(), Some(store), moment, mode, origin.into());
         cx.context = Context { is_full: is_out_of_memory || self.context.is_full, ..self.context };
         cx.enable_event_hints();
-        self.perform_and_finish(cx)
+        cx
     }
 
     /// Executes a read without the shard's lock. Returns `None` if the task writes or needs more than the keys that it

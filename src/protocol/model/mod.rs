@@ -21,6 +21,7 @@ pub(crate) mod receipts;
 pub(crate) mod replica_state;
 pub(crate) mod role;
 pub(crate) mod share;
+pub(crate) mod skew;
 pub(crate) mod slack;
 pub(crate) mod slot;
 pub mod stamp;

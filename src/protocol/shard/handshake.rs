@@ -87,7 +87,8 @@ impl Shard {
         let (view, is_local) = (self.view(), self.service() == ServiceState::Local);
         let (group_info, start) =
             (voters::group_info(view, peer), self.strong.switch().announced_start(view));
-        let mut handshake = Handshake { knows: group_info, direct: is_local, start, ..handshake };
+        let mut handshake =
+            Handshake { knows: Some(group_info), direct: is_local, start, ..handshake };
         if self.state.fold().is_some()
             && self.gossip.peers().live(peer).is_some_and(|link| link.must_adopt_fold)
         {
@@ -156,6 +157,7 @@ impl Shard {
             return;
         };
         self.gossip.record_known_as(peer, &handshake);
+        self.record_peer_clock(now, peer, &handshake);
         if !self.adopt_lamport(peer, &handshake, output) {
             return;
         }
@@ -188,6 +190,7 @@ impl Shard {
         output: &mut Output,
     ) {
         self.gossip.close(&mut self.state, peer, output);
+        self.state.peer_clocks_mut().forget(peer);
         // The peer may have been started from a backup that is older than this cluster's last fold. Only this node can
         // detect that, by comparing the fold with the peer's vector. It then marks the link as stale, so that its reply
         // tells the peer to adopt the fold (`Rank::SUCCESSOR`).

@@ -6,7 +6,8 @@
 //!
 //! The shard owns the replicated state and the components, and routes between them. `clients` handles tasks, and
 //! `compat` the public API's requests on keys. `replication` handles deltas and full copies, `handshake` new links, and
-//! `members` the roster. `upkeep` runs collection, expiry and folding, and `effects` serves strong mode.
+//! `members` the roster. `upkeep` runs collection, expiry and folding, `clocks` compares the peers' clocks, and
+//! `effects` serves strong mode.
 //!
 //! After an input the shard runs its *follow-ups*: each component reacts to what the input has changed, for example by
 //! scheduling a timer or waking a blocked client. After tasks and requests on keys, the follow-ups run only in
@@ -60,6 +61,7 @@ use crate::protocol::write::WritePath;
 pub(crate) use crate::protocol::state::InjectedBug;
 
 mod clients;
+mod clocks;
 mod compat;
 pub(crate) mod copies;
 pub(crate) mod cutting;
@@ -246,6 +248,7 @@ impl Shard {
             Input::PeerUp(peer, round_trip) => self.peer_up(now, peer, round_trip, output),
             Input::PeerDown(peer) => {
                 self.roster.on_link_down(peer, now);
+                self.state.peer_clocks_mut().forget(peer);
                 self.gossip.link_down(&mut self.state, now, peer, output);
                 self.run_strong(now, StrongInput::LinkDown(peer), output);
             }
@@ -253,6 +256,7 @@ impl Shard {
             Input::Wake(wall) => {
                 self.on_wall_time(now, wall, output);
                 self.update_hybrid_clock(now);
+                self.warn_of_clocks();
                 self.run_timers(now, output);
             }
         }

@@ -28,7 +28,7 @@ use crate::protocol::wire::notice::Notice;
 
 impl Shard {
     /// Records a wall-clock reading. If it is far from the time that the previous reading predicts, the clock has
-    /// jumped. Strong mode is then told of that, and after a jump backwards so is expiry.
+    /// jumped. Strong mode and the peers are then told of that, and after a jump backwards so is expiry.
     pub(crate) fn on_wall_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let expected = self.state.wall();
         self.state.set_wall(now, wall);
@@ -38,6 +38,7 @@ impl Shard {
                 self.expiry.rewind(now, wall);
             }
             self.run_strong(now, StrongInput::ClockSet, output);
+            self.report_clock_step(now, output);
         }
     }
 
@@ -96,7 +97,10 @@ impl Shard {
         }
         // The hybrid clock may take this node's clock for skewed only because the readings of the peers' clocks are
         // old. A handshake brings a new reading.
-        if partner.needs_handshake || state.is_clock_skewed() {
+        if partner.needs_handshake
+            || state.is_clock_skewed()
+            || self.needs_clock_of(now, partner.peer)
+        {
             self.exchange_handshakes(now, partner.peer, output);
         }
         if self.state.config().roster {

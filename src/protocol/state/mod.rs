@@ -19,6 +19,7 @@ mod folded;
 mod injected_bug;
 mod memory;
 mod origin;
+pub(crate) mod peer_clocks;
 mod resync;
 mod validation;
 pub(crate) mod waiters;
@@ -50,6 +51,7 @@ use crate::protocol::wire::notice::Notice;
 use arrivals::Arrivals;
 use clock::HybridClock;
 use durable::DurableDots;
+use peer_clocks::{Disagreement, PeerClocks};
 use why::Conflicts;
 
 /// One replica's data and clocks.
@@ -99,6 +101,7 @@ pub(crate) struct Replicated {
     wall_read_at: Time,
     /// The wall-clock part of the hybrid logical clock, or `None` if stamps come from a plain Lamport clock.
     hybrid: Option<HybridClock>,
+    peer_clocks: PeerClocks,
     /// The Lamport counters that are reserved in the journal, so that none is reused after a crash.
     reservation: LamportReservation,
     /// The part of `vector` that is known to be durable.
@@ -157,6 +160,7 @@ impl Replicated {
             wall: WallTime(0),
             wall_read_at: Time::START,
             hybrid: None,
+            peer_clocks: PeerClocks::default(),
             conflicts: Conflicts::default(),
             notices: Vec::new(),
             #[cfg(test)]
@@ -389,6 +393,20 @@ impl Replicated {
             WallTime(0) => WallTime(0),
             WallTime(wall) => WallTime(wall.saturating_add(since)),
         }
+    }
+
+    pub(crate) fn peer_clocks(&self) -> &PeerClocks {
+        &self.peer_clocks
+    }
+
+    pub(crate) fn peer_clocks_mut(&mut self) -> &mut PeerClocks {
+        &mut self.peer_clocks
+    }
+
+    /// Compares `wall`, this node's present time, with the peers' clocks.
+    #[inline]
+    pub(crate) fn clock_disagreement(&self, wall: WallTime) -> Option<Disagreement> {
+        self.peer_clocks.disagreement(self.now, self.config.node, wall)
     }
 
     /// Queues a notice, unless the queue is full.

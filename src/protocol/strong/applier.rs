@@ -12,6 +12,8 @@
 //!   (`wire::cutoff`).
 //! - A forwarded call may be sent more than once, so the log may contain several copies of it. They have the same
 //!   ticket, and only the first is executed.
+//!
+//! A call that was executed is still discarded if it sets a TTL from a start that may be too early (`Header::capped_by`).
 
 use super::RestoreBatch;
 use crate::protocol::command::flush;
@@ -19,6 +21,7 @@ use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
 use crate::protocol::lifecycle::restore::Restored;
 use crate::protocol::model::cell::{CellWrite, Content, Write};
 use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::skew::Skew;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::store::prefetch::GROUP;
@@ -31,7 +34,7 @@ use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::ledger::{Call, CallRef, Header, Rewind};
 use crate::protocol::wire::outcome::Refusal;
-use crate::protocol::wire::outcome::{Outcome, Written};
+use crate::protocol::wire::outcome::{Failure, Outcome, Written};
 use crate::protocol::wire::ticket::Ticket;
 use crate::protocol::write::WritePath;
 
@@ -43,6 +46,8 @@ pub(crate) struct Applier<'a> {
     pub(crate) requests: &'a mut Requests,
     pub(crate) now: Time,
     pub(crate) output: &'a mut Output,
+    /// The admitted entry's `Header::capped_by`.
+    pub(crate) ttl_start_capped_by: Option<Box<Skew>>,
 }
 
 impl Applier<'_> {
@@ -61,7 +66,7 @@ impl Applier<'_> {
         if ledger.epoch != epoch || ledger.mode() != Mode::Strong {
             return None;
         }
-        let Some(Header { proposer, cutoffs, ttl_start }) = header else {
+        let Some(Header { proposer, cutoffs, ttl_start, capped_by }) = header else {
             // Headers exist from wire level 28. A start of 0 makes the TTLs count from the log's time.
             return Some(WallTime(0));
         };
@@ -71,6 +76,7 @@ impl Applier<'_> {
         for cutoff in cutoffs {
             self.raise_cutoff_or_void(cutoff);
         }
+        self.ttl_start_capped_by = capped_by;
         Some(ttl_start)
     }
 
@@ -264,6 +270,10 @@ impl Applier<'_> {
                 );
                 let (outcome, cells) = self.log.execute(self.writer.state, task, origin, moment);
                 let sets_ttl = task.step.uses_ttl_start() && cells.iter().any(is_deadline);
+                if let Some(skew) = self.ttl_start_capped_by.as_ref().filter(|_| sets_ttl) {
+                    let clocks = skew.describe(|node| self.writer.roster.label(node));
+                    return (Outcome::failed(Failure::ClockSkew(clocks)), None);
+                }
                 // A proposer that was paused chooses a TTL start that is too early, so the TTL is too short. Before the
                 // reply, `requests::leases` detects that by comparing the start returned here with the voters' clocks.
                 //

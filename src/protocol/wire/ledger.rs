@@ -38,6 +38,7 @@ use crate::protocol::model::cell::CellWrite;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::majority::majority_of;
+use crate::protocol::model::skew::Skew;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
@@ -352,6 +353,10 @@ pub(crate) struct Header {
     pub(crate) cutoffs: Vec<Author>,
     /// Relative TTLs count from this time, or from the log's if that is later.
     pub(crate) ttl_start: WallTime,
+    /// Set if `ttl_start` was capped because these clocks disagree, and so may be too early. A call that would set a
+    /// TTL from it is discarded. From wire level 31.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) capped_by: Option<Box<Skew>>,
 }
 
 impl Ledger {

@@ -121,7 +121,7 @@ pub struct Handshake {
     /// The highest incarnation number of the receiver that the sender knows. If it exceeds the receiver's own number,
     /// the receiver has lost part of its journal, or was started from an old copy of its directory.
     pub yours: u64,
-    /// What the sender knows about the voters and the consistency mode.
+    /// What the sender knows about the voters and the consistency mode, and its time.
     pub knows: Option<Box<Knows>>,
     /// Whether the sender executes clients' writes locally, which means that the cluster is running in eventual mode.
     pub direct: bool,

@@ -122,6 +122,12 @@ pub(crate) enum Failure {
     FlushInterrupted,
     #[error("ERR scripts that may write are refused in strong mode, because {0}")]
     ScriptConflict(String),
+    /// The task depends on a TTL, and the node cannot tell whether its clock is right. Carries `Skew::describe`.
+    #[error(
+        "CLOCKSKEW the command depends on a TTL, and {0}; nothing was changed. Correct the wrong clock (NTP), or \
+         start absent members to outvote it"
+    )]
+    ClockSkew(String),
     /// The command's own error, as [`Outcome::into_checked_answer`] returns it.
     #[error(transparent)]
     Command(#[from] Refused),

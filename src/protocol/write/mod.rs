@@ -21,6 +21,7 @@ use crate::protocol::model::cell::{Cells, Content, Write};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
+use crate::protocol::state::peer_clocks::Disagreement;
 use crate::protocol::state::waiters::Waiters;
 use crate::protocol::store::claim::ExpiryWatermarks;
 use crate::protocol::wire::boundary::Output;
@@ -52,8 +53,20 @@ impl WritePath<'_> {
         let origin = self.state.config().origin;
         let moment =
             Moment { wall: self.expiry.evaluation_time(self.state, moment.wall), ..moment };
+        let (store, is_full) = (self.state.store(), self.state.is_full());
         let TaskResult { cells, answer, effects, .. } =
-            task.execute(self.state.store(), moment, Mode::Eventual, origin, self.state.is_full());
+            match self.state.clock_disagreement(moment.wall) {
+                None => task.execute(store, moment, Mode::Eventual, origin, is_full),
+                Some(Disagreement { skew, latest }) => {
+                    match task.execute_doubting_clock(store, moment, origin, is_full, latest) {
+                        Some(result) => result,
+                        None => {
+                            let clocks = skew.describe(|node| self.roster.label(node));
+                            return Outcome::failed(Failure::ClockSkew(clocks));
+                        }
+                    }
+                }
+            };
         let written = if task.step.may_grow() {
             self.write_if_room(now, cells, output)
         } else if cells.len() > flush::AT_ONCE_MAX && task.flush_scope().is_some() {

@@ -16,6 +16,7 @@
 
 use std::borrow::Cow;
 
+use super::clock_doubt::ClockDoubt;
 use super::random::StableRng;
 use super::staging::Staging;
 use super::{Answer, Mode, Moment, Refused, Writer};
@@ -48,6 +49,8 @@ pub(in crate::protocol::command) struct Execution<'a> {
     /// For a read without the shard's lock: the limit on the data that it may touch, and how much of each key it needs
     /// (`Extent`).
     pub(in crate::protocol::command) read_limit: Option<(&'a Limit, Extent)>,
+    /// Set for a write at a node whose clock is in doubt.
+    pub(in crate::protocol::command) clock_doubt: Option<&'a ClockDoubt>,
     reader: &'a Reader,
     /// `None` for a read without the shard's lock, which has only `reader`.
     store: Option<&'a Store>,
@@ -94,6 +97,7 @@ impl<'a> Execution<'a> {
             effects: Effects::default(),
             script_work: 0,
             read_limit: None,
+            clock_doubt: None,
             reader,
             store,
             now: moment.wall,
@@ -146,6 +150,12 @@ impl<'a> Execution<'a> {
     /// (`now`), which may lag behind real time, so the log entry's proposer can name a later one.
     pub(super) fn ttl_start(&self) -> WallTime {
         self.now.max(self.context.ttl_start)
+    }
+
+    /// Records that a command sets or removes a TTL.
+    #[inline]
+    pub(super) fn record_ttl_change(&self) {
+        self.clock_doubt.inspect(|doubt| doubt.record_ttl_change());
     }
 
     pub(in crate::protocol::command) fn mode(&self) -> Mode {
@@ -351,7 +361,11 @@ impl<'a> Execution<'a> {
     /// Deletes the keys whose stored names `should_delete` accepts, as for `FLUSHDB` or `FLUSHALL`.
     pub(in crate::protocol::command) fn flush(&mut self, should_delete: impl Fn(&[u8]) -> bool) {
         let mut keys = Vec::new();
+        // If the clock is in doubt, a key that looks expired may be live at the other nodes. So list the keys as of 1970.
+        let (doubt, now) = (self.clock_doubt.take(), self.now);
+        self.now = doubt.map_or(now, |_| WallTime(0));
         self.each_stored_key(|key, _| keys.extend(should_delete(key).then(|| key.clone())));
+        (self.clock_doubt, self.now) = (doubt, now);
         // The order in which the keys were found differs between replicas. Sort them, so that all replicas write the
         // same cells under the same dots.
         keys.sort_unstable();
@@ -366,6 +380,10 @@ impl<'a> Execution<'a> {
 
     #[inline]
     fn read_stored<T>(&self, key: &[u8], read: impl FnOnce(VisibleKey<'_>) -> T) -> T {
+        let read = |view: VisibleKey<'_>| {
+            self.clock_doubt.inspect(|doubt| doubt.record_read(&view));
+            read(view)
+        };
         match self.staging.as_ref().and_then(|staging| staging.copy_of(key, &self.cells)) {
             Some(draft) => draft.read_key(self.now, read),
             None => self.reader.read_key_limited(self.read_limit, key, self.now, read),
@@ -514,10 +532,14 @@ impl<'a> Execution<'a> {
 
     /// Deletes a key. Returns whether it existed.
     pub(in crate::protocol::command) fn delete(&mut self, key: &[u8]) -> bool {
+        // If the clock is in doubt, also delete a key that looks expired. The effect then does not depend on the clock,
+        // so keep these reads from refusing the task.
+        let doubt = self.clock_doubt.take();
         let exists = self.kind(key).is_some();
-        if exists {
+        if exists || doubt.is_some() && self.read(key, |view| view.invisible_deadline().is_some()) {
             self.put(key, Field::whole_key(), Content::Tombstone);
         }
+        self.clock_doubt = doubt;
         exists
     }
 
@@ -625,8 +647,16 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Removes a key's TTL. Returns whether it had one.
+    /// Removes a key's TTL at a client's request. Returns whether it had one.
     pub(in crate::protocol::command) fn persist(&mut self, key: &[u8]) -> bool {
+        let had_ttl = self.remove_visible_ttl(key);
+        if had_ttl {
+            self.record_ttl_change();
+        }
+        had_ttl
+    }
+
+    fn remove_visible_ttl(&mut self, key: &[u8]) -> bool {
         let had_ttl = self.read(key, |view| view.kind().is_some() && view.deadline().is_some());
         if had_ttl {
             self.put(key, role::deadline_field(), Content::Tombstone);
@@ -636,10 +666,10 @@ impl<'a> Execution<'a> {
 
     /// Removes a key's TTL, even if the key has just lost its last element.
     pub(in crate::protocol::command) fn remove_any_ttl(&mut self, key: &[u8]) {
-        // Without staging, the key still looks as before the removal, and `persist` removes its TTL. With staging it
-        // already looks absent, so `persist` does nothing, and the leftover TTL is removed here.
+        // Without staging, the key still looks as before the removal, and its TTL is visible. With staging it
+        // already looks absent, and only the leftover TTL remains.
         let has_leftover_ttl = |view: VisibleKey<'_>| view.invisible_deadline().is_some();
-        if !self.persist(key)
+        if !self.remove_visible_ttl(key)
             && self.may_have_concurrent_writes()
             && self.read(key, has_leftover_ttl)
         {

@@ -55,6 +55,7 @@ pub enum Ends {
 impl Ends {
     /// Returns the expiry time in milliseconds since 1970.
     pub(super) fn deadline(self, cx: &Execution<'_>) -> u64 {
+        cx.record_ttl_change();
         match self {
             Self::At(time) => u64::try_from(time).unwrap_or(0),
             // In strong mode the task's time (`now`) may lag behind the real time, so TTLs count from `ttl_start`,

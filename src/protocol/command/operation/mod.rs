@@ -45,6 +45,7 @@
 //! | `look` | A dry run of an operation |
 
 mod answer;
+mod clock_doubt;
 mod events;
 mod execution;
 mod extent;
@@ -74,6 +75,7 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Reader, Store};
 
+pub(in crate::protocol::command) use clock_doubt::ClockDoubt;
 pub(in crate::protocol::command) use execution::{Execution, check_names};
 pub(in crate::protocol::command) use keys::KeyCopy;
 pub(in crate::protocol::command) use random::StableRng;

@@ -19,7 +19,7 @@ use super::queue::BATCH_BYTES;
 use super::staging::Staging;
 use super::{RequestContext, RequestList, Requester, Requests, TtlStartCheck};
 use crate::protocol::command::script::SharedCode;
-use crate::protocol::model::level::{LEVEL_28, LEVEL_29};
+use crate::protocol::model::level::{LEVEL_28, LEVEL_29, LEVEL_31};
 use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::InjectedBug;
@@ -331,7 +331,9 @@ impl Requests {
             let ttl_start = self
                 .may_have_queued_ttls
                 .then(|| cx.log.time.ttl_start(cx.state, cx.peers, cx.hard_state));
-            Header { proposer, cutoffs, ttl_start: ttl_start.flatten().unwrap_or_default() }
+            let (ttl_start, skew) = ttl_start.flatten().unwrap_or_default();
+            let capped_by = skew.filter(|_| cx.state.level().get() >= LEVEL_31).map(Box::new);
+            Header { proposer, cutoffs, ttl_start, capped_by }
         });
         // From wire level 29, the replies wait until the voters' clocks confirm that `ttl_start` is not too early
         // (`leases`).

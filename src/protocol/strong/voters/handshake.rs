@@ -17,12 +17,10 @@ use super::voter_recovery::lift_recovery_fence;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::stamp::Epoch;
-use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::context::{Context, FollowUp, View};
 use crate::protocol::strong::group::Group;
 use crate::protocol::strong::history::GroupAction;
 use crate::protocol::wire::ledger::{Ledger, Phase, Voter};
-use crate::protocol::wire::lineage::Lineage;
 use crate::protocol::wire::strong_message::{Knows, StrongEvent};
 
 /// The consensus library puts a change of the voters into effect this many slots after the change was decided.
@@ -127,16 +125,10 @@ impl Voters {
     }
 }
 
-/// Returns the group and ledger to send in a handshake with `peer`.
-pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
+/// Returns the group, the ledger and the time to send in a handshake with `peer`.
+pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Box<Knows> {
     let initial_config = view.hard_state.initial_config.clone();
     let lineage = view.hard_state.lineage.clone();
-    if initial_config.is_none()
-        && lineage == Lineage::default()
-        && view.state.clock() == Clock::Lamport
-    {
-        return None;
-    }
     let ledger = &view.hard_state.ledger;
     let voter_id = ledger.voter_of(peer);
     // Tell the peer the number of the last consensus record that this node has seen from it. If the peer no longer has
@@ -160,7 +152,7 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     let (wall, primary) = (view.state.wall(), view.log.primary());
     let settled = settled_voters(view);
     let lost_vote = view.lost_voter_id();
-    Some(Box::new(Knows {
+    Box::new(Knows {
         initial_config,
         ledger,
         last_seen,
@@ -170,7 +162,7 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
         lineage,
         lost_vote,
         has_late_writes: hard_state.has_late_writes,
-    }))
+    })
 }
 
 /// Returns the voters of the next slot and of all known later ones, if no other voter is needed any more. A removed

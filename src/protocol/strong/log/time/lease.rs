@@ -15,11 +15,17 @@
 //! ahead of its own when it was last read. Clocks that differ by at most `SKEW_MILLISECONDS_MAX`, the allowed *skew*,
 //! count as equal.
 //!
+//! With one of three voters unknown, a slow clock beside a correct one looks like a correct clock beside a fast one.
+//! Counting from the earlier would end a lock too soon, and counting from the later could keep keys for years. So the
+//! start is *capped* at `DIFFERENCE_MILLISECONDS_MAX` past the log's time. From wire level 31 the entry says so, and the
+//! voters discard each of its calls that would set a TTL (`applier`).
+//!
 //! A reading may be seconds old, so the proposer adds the time that has passed since on its own monotonic clock. If its
 //! virtual machine was paused meanwhile, that clock has missed the pause, and the start is too early. From wire level
 //! 29, the proposer therefore checks the start against new readings before it replies to the client
 //! (`requests::leases`).
 
+use std::cmp;
 use std::time::Duration;
 
 use smallvec::SmallVec;
@@ -28,6 +34,7 @@ use super::Timekeeper;
 use super::readings::{RETRY_INTERVAL, Reading, SKEW_MILLISECONDS_MAX, linked_voters};
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::skew::{DIFFERENCE_MILLISECONDS_MAX, Skew};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::Log;
@@ -42,10 +49,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// If a majority has replied but its clocks disagree, a write waits this long for the readings of the remaining voters.
 /// Slow links extend the wait.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// How far the start may lie ahead of the log's time. With one of three voters down, the start can be the later of only
-/// two clocks. Without this limit, a clock that is years ahead would then keep keys for years.
-const LEAD_MILLISECONDS_MAX: u64 = 60_000;
 
 /// The current time according to a majority of the voters' clocks.
 #[derive(Clone, Copy, Debug)]
@@ -87,12 +90,13 @@ impl MajorityTime {
 
 impl Timekeeper {
     /// Returns the start of the relative TTLs in an entry that is proposed now, or `None` if too few clocks are known.
+    /// If the start is capped, also returns the clocks that disagree.
     pub(crate) fn ttl_start(
         &mut self,
         state: &mut Replicated,
         peers: &Peers,
         hard_state: &HardState,
-    ) -> Option<WallTime> {
+    ) -> Option<(WallTime, Option<Skew>)> {
         #[cfg(test)]
         if state.has_injected_bug(crate::protocol::state::InjectedBug::StartsTtlsEarly) {
             return None;
@@ -114,11 +118,21 @@ impl Timekeeper {
         let had_warned = std::mem::replace(&mut self.has_warned_of_clocks, is_capped);
         if is_capped && !had_warned {
             state.notify(Notice::Warning(
-                "the voters' clocks differ by over 60 s, and too few are known to tell which is right. If one is slow, \
-                 TTLs and locks can end early: correct the clocks (NTP), and start the missing voters".to_owned(),
+                "the voters' clocks differ by over 60 s, and too few are known to tell which is right, so no TTL can \
+                 be set safely: correct the clocks (NTP), and start the missing voters".to_owned(),
             ));
         }
-        Some(start.min(limit))
+        Some((start.min(limit), is_capped.then(|| self.widest_skew(state, peers, hard_state))))
+    }
+
+    /// Returns the slowest and the fastest clock among this voter's and those that it has read from linked voters.
+    fn widest_skew(&self, state: &Replicated, peers: &Peers, hard_state: &HardState) -> Skew {
+        let own = (state.config().node, state.wall());
+        let others = linked_voters(peers, hard_state)
+            .filter_map(|node| Some((node, self.readings.of(node)?.lower_bound(state.now()))));
+        Skew(others.fold([own; 2], |[slowest, fastest], clock| {
+            [cmp::min_by_key(slowest, clock, |it| it.1), cmp::max_by_key(fastest, clock, |it| it.1)]
+        }))
     }
 
     /// Returns the majority's time against which an entry's TTL start is checked, or `None` if too few readings are
@@ -148,11 +162,11 @@ impl Timekeeper {
         Some(MajorityTime { with_estimates: majority.with_estimates.min(limit), ..majority })
     }
 
-    /// The log's present time plus `LEAD_MILLISECONDS_MAX`.
+    /// The log's present time plus `DIFFERENCE_MILLISECONDS_MAX`.
     fn latest_allowed_start(&self, state: &Replicated, hard_state: &HardState) -> Option<WallTime> {
         let log_time =
             self.proposal_time(state, hard_state, state.now())?.max(hard_state.ledger.wall);
-        Some(WallTime(log_time.0.saturating_add(LEAD_MILLISECONDS_MAX)))
+        Some(WallTime(log_time.0.saturating_add(DIFFERENCE_MILLISECONDS_MAX)))
     }
 
     /// Computes the majority's time from this node's clock and from the readings for which `clock_bound` returns a

@@ -1,0 +1,27 @@
+//! Clocks that differ so much that a node refuses to rely on them for TTLs.
+//!
+//! Eventual mode finds them among the linked peers (`state::peer_clocks`), and strong mode among the voters
+//! (`strong::log::time::lease`). Neither can tell which of two clocks is right, so an error names both.
+
+use serde::{Deserialize, Serialize};
+
+use super::id::NodeId;
+use super::time::WallTime;
+
+/// The most by which the clocks behind a TTL may differ. It is far more than NTP or a slow link leaves.
+pub(crate) const DIFFERENCE_MILLISECONDS_MAX: u64 = 60_000;
+
+/// Two nodes, and the times that their clocks showed at the same moment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Skew(pub(crate) [(NodeId, WallTime); 2]);
+
+impl Skew {
+    /// Describes both clocks for the operator. `label` names a node.
+    pub(crate) fn describe(&self, label: impl Fn(NodeId) -> String) -> String {
+        let [one, other] = self
+            .0
+            .map(|(node, wall)| format!("{} has {}", label(node), crate::text::utc_time(wall.0)));
+        let seconds = DIFFERENCE_MILLISECONDS_MAX / 1_000;
+        format!("clocks differ by over {seconds} s: {one}, and {other}")
+    }
+}
