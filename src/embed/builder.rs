@@ -18,6 +18,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::config::Durability;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::VOTERS_MAX;
+use crate::server::config::memory_limit;
 use crate::server::requests::policy::ConditionalWrites;
 use crate::server::{Layout, Node, NodeConfig, StartOptions, StorageConfig};
 use crate::text;
@@ -47,7 +48,8 @@ pub struct Builder {
     is_eager: bool,
     /// Has no setter: it comes only from the settings of a joined cluster.
     conditional_writes: Option<ConditionalWrites>,
-    memory_bytes_max: Option<usize>,
+    /// 0 is no limit.
+    memory_bytes_max: usize,
     peers: Vec<String>,
     listen: Option<SocketAddr>,
     discovery: Option<bool>,
@@ -73,7 +75,7 @@ impl Builder {
             clock: None,
             is_eager: true,
             conditional_writes: None,
-            memory_bytes_max: None,
+            memory_bytes_max: 0,
             peers: Vec::new(),
             listen: None,
             discovery: None,
@@ -133,8 +135,9 @@ impl Builder {
     }
 
     /// Refuses writes that add data while keys and values take more than `bytes`. The default, 0, is no limit.
+    /// Any other limit must be at least 1,000,000.
     pub fn max_memory(self, bytes: usize) -> Self {
-        Self { memory_bytes_max: (bytes > 0).then_some(bytes), ..self }
+        Self { memory_bytes_max: bytes, ..self }
     }
 
     /// Reads the cluster secret from a file that `quorumor keygen` wrote, in place of a code.
@@ -264,6 +267,7 @@ impl Builder {
     /// Returns an error message for the first invalid setting or combination of settings.
     fn check_settings(&self) -> Result<(), String> {
         self.parsed_peers()?;
+        memory_limit(self.memory_bytes_max)?;
         for (what, name) in [("node", Some(&self.name)), ("cluster", self.cluster.as_ref())] {
             let checked = match name.map(String::as_str) {
                 Some("") => Err("it is empty"),
@@ -321,7 +325,7 @@ impl Builder {
         }
         config.secret = secret;
         config.eager = self.is_eager;
-        config.memory_bytes_max = self.memory_bytes_max;
+        config.memory_bytes_max = memory_limit(self.memory_bytes_max).map_err(Error::Invalid)?;
         config.listen = self.listen_address();
         config.discovery = self.has_discovery();
         config.expects_peers = !self.peers.is_empty();

@@ -23,6 +23,9 @@ use crate::protocol::wire::event::Event;
 /// The default cluster name.
 pub(crate) const CLUSTER_DEFAULT: &str = "quorumor";
 
+/// The smallest memory limit that a user may set. A smaller number is most likely meant as megabytes or gigabytes.
+const MEMORY_LIMIT_BYTES_MIN: usize = 1_000_000;
+
 /// A callback that receives each event of a node's data shards, with the time on the node's clock.
 ///
 /// It runs while the shard is locked, so it must return quickly.
@@ -142,5 +145,19 @@ impl StorageConfig {
             sync_interval: Duration::from_secs(1),
             salvage: false,
         }
+    }
+}
+
+/// Validates a memory limit that a user has set. As with Redis' `maxmemory`, 0 is no limit.
+///
+/// Evictions replicate, so one node with a tiny limit would delete every key of the cluster.
+pub(crate) fn memory_limit(bytes: usize) -> Result<Option<usize>, String> {
+    match bytes {
+        0 => Ok(None),
+        1..MEMORY_LIMIT_BYTES_MIN => Err(format!(
+            "a memory limit of {bytes} bytes is too small for a store: the minimum is 1MB, and 0 is no limit. \
+             A number without a unit means bytes"
+        )),
+        _ => Ok(Some(bytes)),
     }
 }

@@ -247,7 +247,7 @@ fn who_does_not_vote_knows_the_log() {
 /// all the same, and reads go on. Nothing of it lasts longer than the limit.
 #[test]
 fn a_peer_at_its_limits_goes_on() {
-    let limits = ["--max-memory", "20KiB", "--max-value", "3KiB", "--max-clients", "2"];
+    let limits = ["--max-memory", "1MiB", "--max-value", "3KiB", "--max-clients", "2"];
     let small = NodeProcess::start_with("small", &[], &limits);
     let other = NodeProcess::start("other", &[small.listen]);
     let ok = || Reply::Simple("OK".into());
@@ -259,16 +259,16 @@ fn a_peer_at_its_limits_goes_on() {
     refused(client.ask(&["SET", "k", &"v".repeat(4_000)]), "ERR too large");
     assert_eq!(client.ask(&["SET", "k", "v"]), ok());
     for key in 0..20 {
-        assert_eq!(other.ask(&["SET", &format!("key{key}"), &"v".repeat(4_000)]), ok());
+        assert_eq!(other.ask(&["SET", &format!("key{key}"), &"v".repeat(200_000)]), ok());
     }
     eventually("what the other wrote", || {
-        (client.ask(&["STRLEN", "key19"]) == Reply::Integer(4_000)).then_some(())
+        (client.ask(&["STRLEN", "key19"]) == Reply::Integer(200_000)).then_some(())
     });
     refused(client.ask(&["SET", "k", "w"]), "OOM");
     assert_eq!(client.ask(&["EXPIRE", "k", "1000"]), Reply::Integer(1));
     assert_eq!(client.ask(&["GET", "k"]), Reply::Bulk("v".into()));
     let text = succeed(quorumor().args(["status", &small.http.to_string()]));
-    assert!(text.contains("20.0 KiB: writes that add data are refused with -OOM"), "{text}");
+    assert!(text.contains("1.0 MiB: writes that add data are refused with -OOM"), "{text}");
     // With several threads, a later connection can otherwise be admitted first.
     let mut second = small.client();
     assert_eq!(second.ask(&["PING"]), Reply::Simple("PONG".into()));

@@ -6,7 +6,9 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use crate::common::{NodeProcess, await_output, eventually, finish, free_port, quorumor, succeed};
+use crate::common::{
+    NodeProcess, Reply, await_output, eventually, finish, free_port, quorumor, succeed,
+};
 use tempfile::{NamedTempFile, TempDir};
 
 /// An account's home directory.
@@ -119,6 +121,29 @@ fn a_start_in_another_folder_names_both_directories() {
     assert!(!home.node("right", "").said().contains("earlier"));
     fs::remove_dir_all(data("right")).unwrap();
     assert!(!home.node("third", "").said().contains("earlier"));
+}
+
+#[test]
+fn a_memory_limit_without_its_unit_is_refused() {
+    let home = Home::new();
+    fs::write(home.folder("a").join("node.toml"), "max-memory = 512").unwrap();
+    let node =
+        |flags: &str| home.command("a", &format!("node {} --resp 0 --http 0 {flags}", listen()));
+    let mut from_environment = node("");
+    from_environment.env("QUORUMOR_MAX_MEMORY", "512");
+    for mut command in [node("--max-memory 512"), node("--config node.toml"), from_environment] {
+        let refused = finish(&mut command);
+        assert_eq!(refused.status.code(), Some(2), "{}", refused.stderr);
+        assert!(refused.stderr.contains("512 bytes"), "{}", refused.stderr);
+    }
+    let node = NodeProcess::start_with(
+        "cache",
+        &[],
+        &["--max-memory=1mb", "--maxmemory-policy=allkeys-lru"],
+    );
+    let reply = node.ask(&["CONFIG", "SET", "maxmemory", "512"]);
+    assert!(matches!(&reply, Reply::Error(why) if why.contains("512 bytes")), "{reply:?}");
+    assert!(node.ask(&["INFO"]).text().contains("maxmemory:1000000\r"));
 }
 
 #[test]

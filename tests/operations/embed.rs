@@ -374,6 +374,7 @@ fn a_failed_start_says_why_and_leaves_nothing_locked() {
             (good().listen(([0, 0, 0, 0], 0).into()), "secret_file"),
             (good().sync_every_write(true), "data_dir"),
             (good().password(""), "empty"),
+            (good().max_memory(512), "512 bytes"),
         ] {
             let error = builder.start().await.unwrap_err();
             assert!(matches!(&error, Error::Invalid(why) if why.contains(text)), "{error:?}");

@@ -17,6 +17,7 @@ use super::thresholds::{Threshold, parse_bounded, parse_memory};
 use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::protocol::model::database::DATABASES;
 use crate::protocol::model::glob;
+use crate::server::config::memory_limit;
 use crate::server::requests::policy::ConditionalWrites;
 
 // The settings that can be changed at run time, besides the encoding thresholds of `thresholds`.
@@ -155,7 +156,7 @@ impl<'a> ConfigChange<'a> {
             }
             MEMORY_MAX => {
                 let bytes = parse_memory(value).ok_or("argument must be a memory value")?;
-                Ok(Self::MemoryMax(Some(bytes).filter(|bytes| *bytes > 0)))
+                Ok(Self::MemoryMax(memory_limit(bytes)?))
             }
             EVICTION => Ok(Self::Eviction(String::from_utf8_lossy(value).parse()?)),
             CONDITIONAL_WRITES => {

@@ -62,6 +62,12 @@ pub(super) fn size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteSize
     scalar(from, parse::size)
 }
 
+pub(super) fn memory_limit<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<ByteSize>, D::Error> {
+    scalar(from, parse::memory_limit)
+}
+
 pub(super) fn threads<'de, D: Deserializer<'de>>(from: D) -> Result<Option<usize>, D::Error> {
     scalar(from, parse::threads)
 }

@@ -135,13 +135,13 @@ pub struct Settings {
     #[arg(long, env = "QUORUMOR_ALLOW_FAULTS", value_parser = clap::builder::BoolishValueParser::new())]
     pub(super) allow_faults: bool,
 
-    /// Memory limit for keys and values; above it, writes that add data are rejected [default: 0,
-    /// no limit].
+    /// Memory limit for keys and values, at least 1MB; above it, writes that add data are rejected
+    /// [default: 0, no limit].
     ///
     /// Here 512mb is 512 × 1000² bytes and 512MiB is 512 × 1024². `CONFIG SET maxmemory` follows
     /// Redis, where 512mb means 512MiB.
-    #[arg(long, value_name = "SIZE", env = "QUORUMOR_MAX_MEMORY", value_parser = parse::size)]
-    #[serde(deserialize_with = "file::size")]
+    #[arg(long, value_name = "SIZE", env = "QUORUMOR_MAX_MEMORY", value_parser = parse::memory_limit)]
+    #[serde(deserialize_with = "file::memory_limit")]
     pub(super) max_memory: Option<ByteSize>,
 
     /// How much memory to spend on deletes, expired keys and counts that retired members have missed; 0 forgets

@@ -15,7 +15,7 @@ use crate::cli::defaults::{HTTP_PORT, RESP_PORT, machine_name};
 use crate::text::expand_home;
 pub(in crate::cli) use crate::text::{host_and_port, port_only};
 
-use crate::server::Layout;
+use crate::server::{Layout, config};
 
 /// The value of `--listen`, whose default host depends on whether there is a secret.
 #[derive(Debug, Clone, Copy)]
@@ -93,6 +93,14 @@ pub(in crate::cli) fn count(text: &str) -> Result<usize, ParseIntError> {
 
 pub(in crate::cli) fn bytes(text: &str) -> Result<usize, String> {
     size(text).map(|size| usize::try_from(size.as_u64()).unwrap_or(usize::MAX))
+}
+
+/// Parses `--max-memory`.
+pub(super) fn memory_limit(text: &str) -> Result<ByteSize, String> {
+    let size = size(text)?;
+    config::memory_limit(usize::try_from(size.as_u64()).unwrap_or(usize::MAX))
+        .map_err(|why| format!("{why}, so write a size such as 512MB or 2GiB"))?;
+    Ok(size)
 }
 
 pub(super) fn size(text: &str) -> Result<ByteSize, String> {

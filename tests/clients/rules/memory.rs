@@ -14,9 +14,9 @@ everywhere!(
     a_node_that_takes_over_data_keeps_its_limit,
 );
 
-/// About 770 keys of 1 kB reach the target of 90%.
-const LIMIT: u64 = 1 << 20;
-const LRU: [&str; 2] = ["--max-memory=1MiB", "--maxmemory-policy=allkeys-lru"];
+/// About 780 keys of 4.7 kB reach the target of 90%.
+const LIMIT: u64 = 4 << 20;
+const LRU: [&str; 2] = ["--max-memory=4MiB", "--maxmemory-policy=allkeys-lru"];
 
 /// Hash tags of the first and the last shard.
 const FIRST: &str = "{b}";
@@ -51,7 +51,7 @@ fn a_full_cache_evicts_its_oldest_keys_for_writes_to_any_shard(setup: Setup) {
         assert_eq!(info(node, "evicted_keys") - evicted, 1_100 - kept, "{policy}");
     }
     // A lower limit takes effect without further writes.
-    configure(node, "maxmemory", "512kb");
+    configure(node, "maxmemory", "2mb");
     await_within(node, LIMIT / 2);
     assert_eq!(info(node, "maxmemory"), LIMIT / 2);
     // Keys without a TTL fill the node, whichever shard holds them.
@@ -68,14 +68,14 @@ fn without_eviction_any_shard_may_use_what_is_free(setup: Setup) {
     let fleet = setup.start(3, &[]);
     let node = &fleet.nodes[0];
     assert_eq!(write(node, FIRST, 0..100, ""), 0);
-    configure(node, "maxmemory", "1mb");
+    configure(node, "maxmemory", "4mb");
     let refused = write(node, LAST, 0..1_000, "");
     assert!((150..300).contains(&refused), "{refused} writes were refused");
     assert_eq!(write(node, FIRST, 100..200, ""), 100);
     // In strong mode, a pipeline is admitted before any of it is applied.
     let used = info(node, "used_memory");
     assert!((LIMIT..LIMIT + LIMIT / 8).contains(&used), "{used} bytes");
-    configure(node, "maxmemory", "2mb");
+    configure(node, "maxmemory", "8mb");
     assert_eq!(write(node, FIRST, 100..600, ""), 0);
     assert_eq!(read(node, FIRST, 0..600), 600);
     assert_eq!(fleet.nodes.iter().map(reported_bytes).sum::<u64>(), 0);
@@ -118,11 +118,11 @@ fn a_node_that_takes_over_data_keeps_its_limit(setup: Setup) {
     assert_eq!(write(&fleet.nodes[0], "cold", 0..800, ""), 0);
     for node in &fleet.nodes {
         configure(node, "maxmemory-policy", "noeviction");
-        configure(node, "maxmemory", "1");
+        configure(node, "maxmemory", "1mb");
     }
     fleet.add();
     let new = &fleet.nodes[3];
-    configure(new, "maxmemory", "512kb");
+    configure(new, "maxmemory", "2mb");
     if setup.is_partitioned {
         fleet.await_rest();
     }
@@ -133,7 +133,7 @@ fn a_node_that_takes_over_data_keeps_its_limit(setup: Setup) {
     for (node, tag) in fleet.nodes[..3].iter().flat_map(|node| [(node, FIRST), (node, LAST)]) {
         eventually("room for a write", || {
             for node in &fleet.nodes[..3] {
-                configure(node, "maxmemory", &(info(node, "used_memory") + 20_000).to_string());
+                configure(node, "maxmemory", &(info(node, "used_memory") + 80_000).to_string());
             }
             (node.ask(&["SET", tag, "1"]) == ok()).then_some(())
         });
@@ -185,9 +185,9 @@ fn churn(writer: &NodeProcess, readers: &[&NodeProcess], numbers: Range<usize>) 
     }
 }
 
-/// Sets keys to values of 1 kB, and returns how many were refused with `OOM`.
+/// Sets keys to values of 4.7 kB, and returns how many were refused with `OOM`.
 fn write(node: &NodeProcess, prefix: &str, numbers: Range<usize>, options: &str) -> usize {
-    let value = "v".repeat(1_000);
+    let value = "v".repeat(4_700);
     let mut replies =
         pipeline(node, numbers.map(|n| format!("SET {prefix}:{n} {value} {options}\r\n")));
     replies.retain(|reply| *reply != ok());

@@ -257,7 +257,8 @@ fn a_shard_without_a_replica_is_an_error_and_the_others_go_on() {
     let own = &keys.iter().find(|(_, ports)| ports[0] == node.resp.port()).unwrap().0;
     the_node_describes_the_cluster(node);
     messages_cross_nodes_and_notifications_stay_at_replicas(&fleet, own);
-    for (limit, is_full) in [("1", true), ("0", false)] {
+    assert_eq!(node.ask(&["SET", own, &"v".repeat(2 << 20)]), ok());
+    for (limit, is_full) in [("1mb", true), ("0", false)] {
         assert_eq!(node.ask(&["CONFIG", "SET", "maxmemory", limit]), ok());
         eventually("the memory limit to apply", || {
             let reply = node.ask(&["SET", own, "1"]);

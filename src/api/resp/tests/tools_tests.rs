@@ -16,16 +16,17 @@ fn config_set_is_atomic_and_immediate() {
     let mut client = Client::connect(&listener);
     client
         .check("CONFIG GET maxmemory", "*2\r\n$9\r\nmaxmemory\r\n$1\r\n0\r\n")
-        .check("CONFIG SET maxmemory 1kb maxclients 1", "+OK\r\n")
+        .check("CONFIG SET maxmemory 1mb maxclients 1", "+OK\r\n")
         .check(
             "CONFIG GET maxmemory maxclients",
-            "*4\r\n$10\r\nmaxclients\r\n$1\r\n1\r\n$9\r\nmaxmemory\r\n$4\r\n1024\r\n",
+            "*4\r\n$10\r\nmaxclients\r\n$1\r\n1\r\n$9\r\nmaxmemory\r\n$7\r\n1048576\r\n",
         )
-        // This write is accepted because the node is still below the limit. It takes the node over the limit.
         .check(&format!("SET k {}", "v".repeat(2_000)), "+OK\r\n")
+        // This write is accepted because the node is still below the limit. It takes the node over the limit.
+        .check(&large_set(), "+OK\r\n")
         .check("SET k v", oom)
         .check("EXPIRE k 100\r\nPERSIST k\r\nGETEX k EX 100\r\nTTL k", &replies_at_limit);
-    assert!(client.query("INFO memory").contains("maxmemory:1024\r\n"));
+    assert!(client.query("INFO memory").contains("maxmemory:1048576\r\n"));
     assert!(client.query("INFO clients").contains("maxclients:1\r\n"));
     Client::connect(&listener)
         .expect_reply("-ERR max number of clients reached\r\n", "a second")
@@ -151,7 +152,7 @@ fn memory_commands_report_usage() {
     client.check("CONFIG SET maxmemory 1gb", "+OK\r\n");
     let report = client.query("MEMORY DOCTOR");
     assert!(report.contains("of 1073741824") && !report.contains("OOM"), "{report}");
-    client.check(&format!("CONFIG SET maxmemory {used}"), "+OK\r\n");
+    client.check(&large_set(), "+OK\r\n").check("CONFIG SET maxmemory 1mb", "+OK\r\n");
     assert!(client.query("MEMORY DOCTOR").contains("OOM"));
 }
 
@@ -212,4 +213,9 @@ fn numbers_are_validated_as_in_redis() {
             "EXPIRE word -1\r\nEXISTS word\r\nPEXPIREAT big 0\r\nEXISTS big",
             ":1\r\n:0\r\n:1\r\n:0\r\n",
         );
+}
+
+/// A `SET` of 2 MB, which is too long for an inline command. It lacks the last line end, which `check` adds.
+fn large_set() -> String {
+    format!("*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n$2000000\r\n{}", "v".repeat(2_000_000))
 }
