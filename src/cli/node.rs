@@ -205,6 +205,7 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     let settings = join::resolve_settings(settings, args.join, JoiningProgram::Node).await?;
     let settings = siblings::add_peers_and_shared_settings(settings);
     siblings::check_related(&settings)?;
+    last_directory::check_folder(&settings)?;
     // A member of a cluster with a secret cannot link with its peers without that secret, and would run alone. So
     // refuse to start a member whose secret is missing, unless `--listen` shows that the user wants it to run alone.
     // The banner then has a warning.

@@ -39,7 +39,7 @@ def report(port: str, folder: Path) -> None:
 def main() -> None:
     addresses = [f"--{flag}=127.0.0.1:0" for flag in ("listen", "resp", "http")]
     with tempfile.TemporaryDirectory() as folder, (Path(folder) / "log").open("w") as log:
-        node = subprocess.Popen(["quorumor", "node", *addresses], cwd=folder, stdout=log, stderr=log)
+        node = subprocess.Popen(["quorumor", "node", "--data=data", *addresses], cwd=folder, stdout=log, stderr=log)
         try:
             while not (port := re.search(r"(?i)redis.*?127\.0\.0\.1:(\d+)", Path(log.name).read_text())):
                 assert node.poll() is None, Path(log.name).read_text()

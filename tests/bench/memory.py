@@ -94,6 +94,7 @@ def member(options: Options, at: int, flags: list[str]) -> Iterator[Node]:
         own = [f"--{flag}=127.0.0.1:{port + step}" for step, flag in enumerate(("listen", "resp", "http"))]
         peers = [f"--peer=127.0.0.1:{it}" for it in range(options.port, port, 3)]
         command: list[str | Path] = [options.program, "node", f"--name=n{at}", "--discovery=off", "--ready-file=ready"]
+        own += [] if "--durability=none" in flags else ["--data=data"]
         with running([*command, *own, *peers, *flags], folder / "log", folder) as process:
             wait_until((folder / "ready").exists)
             yield Node(process, port + 1, port + 2)

@@ -110,17 +110,31 @@ fn a_start_in_another_folder_names_both_directories() {
     let home = Home::new();
     let data = |folder| home.folder(folder).join("quorumor-data").display().to_string();
     drop(home.node("right", "--create"));
-    for is_new in [true, false] {
-        let said = home.node("wrong", "").said();
+    for flags in ["", "--instance 2", "--shards 2 --consistency strong"] {
+        let line = format!("node {} --resp 0 --http 0 {flags}", listen());
+        let refused = finish(&mut home.command("wrong", &line));
+        assert_eq!(refused.status.code(), Some(7), "{}", refused.stderr);
+        for folder in ["right", "wrong"] {
+            let advice = refused.stderr.lines().find(|it| it.contains(&data(folder)));
+            assert!(advice.is_some_and(|it| it.contains("--data")), "{}", refused.stderr);
+        }
+        assert_eq!(fs::read_dir(home.folder("wrong")).unwrap().count(), 0);
+    }
+    drop(home.node("peer", &format!("--peer 127.0.0.1:{}", free_port())));
+    for (flags, is_new) in [("--data quorumor-data", true), ("", false)] {
+        let said = home.node("wrong", flags).said();
         assert!(said.contains(&data("wrong")) && said.contains(&data("right")), "{said}");
         assert!(said.contains("--join") && !said.contains("--create"), "{said}");
         assert_eq!(said.contains("NEW directory"), is_new, "{said}");
     }
+    drop(home.node("wrong", "--instance 2"));
     let report = finish(&mut home.command("wrong", "doctor --http 0 --discovery off")).stdout;
     assert!(report.contains(&data("right")), "{report}");
     assert!(!home.node("right", "").said().contains("earlier"));
     fs::remove_dir_all(data("right")).unwrap();
     assert!(!home.node("third", "").said().contains("earlier"));
+    // An earlier trial without a secret is only mentioned.
+    assert!(home.node("fourth", "").said().contains(&data("third")));
 }
 
 #[test]

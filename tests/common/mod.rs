@@ -96,13 +96,15 @@ pub(crate) fn remove_settings(command: &mut Command) {
             command.env_remove(name);
         }
     }
+    // The tests must not find the data directory that the user used last.
+    command.envs(
+        ["XDG_STATE_HOME", "LOCALAPPDATA"].map(|name| (name, Path::new(PROGRAM).join("none"))),
+    );
 }
 
 fn without_settings(program: &Path) -> Command {
     let mut command = Command::new(program);
     remove_settings(&mut command);
-    // The tests must not find the data directory that the user used last.
-    command.envs(["XDG_STATE_HOME", "LOCALAPPDATA"].map(|name| (name, program.join("none"))));
     command.stdin(Stdio::null());
     command
 }

@@ -1,10 +1,12 @@
 //! Records the data directory that this user ran a node in last, so that a start in another folder can point to it.
 //!
-//! The record is used only in messages. It never selects a directory, and a node runs without it.
+//! The record never selects a directory, and a node runs without it.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use super::{occupied, siblings};
+use crate::cli::Exit;
 use crate::cli::settings::Settings;
 use crate::cli::stored::JoinFiles;
 use crate::server::admin::cluster_file::ClusterRecord;
@@ -37,6 +39,31 @@ impl PreviousDirectory {
     pub(in crate::cli) fn command(&self) -> String {
         format!("quorumor node --data {}", printable(&quoted(&self.path)))
     }
+}
+
+/// Refuses to make a new default directory for a node that has no secret, peer or sibling, if the recorded directory
+/// has a secret. The user most likely meant to start that member, and would write to a store that never reaches it.
+///
+/// A recorded directory without a secret refuses nothing, or every second trial would be refused.
+pub(super) fn check_folder(settings: &Settings) -> Result<(), Exit> {
+    let is_plain_first_start = !settings.is_data_given
+        && settings.data_directory().is_some_and(is_new)
+        && settings.peer.iter().flatten().next().is_none()
+        && !siblings::exist(settings);
+    let Some(previous) =
+        PreviousDirectory::find(settings).filter(|it| is_plain_first_start && it.is_preferred)
+    else {
+        return Ok(());
+    };
+    let here = settings.first_directory();
+    let here = std::path::absolute(here).unwrap_or_else(|_| here.to_owned());
+    let command = |data: String| printable(&occupied::command_with(&[("--data", data)]));
+    Err(Exit::Refused.because(format!(
+        "this folder has no data directory, and you last ran a member of a cluster in another one. Writes to a new \
+         node here would never reach that cluster.\nTo start that member:\n  {}\nTo start a separate, empty node:\n  {}",
+        command(previous.path),
+        command(here.display().to_string())
+    )))
 }
 
 /// Whether no node has run in a directory.

@@ -108,7 +108,7 @@ fn is_in_use(flag: &str, address: SocketAddr) -> bool {
 }
 
 /// This process's command line, with other values for some flags.
-fn command_with(flag_changes: &[(&str, String)]) -> String {
+pub(super) fn command_with(flag_changes: &[(&str, String)]) -> String {
     let is_changed = |argument: &str| flag_changes.iter().any(|(flag, _)| *flag == argument);
     let mut given = usage::arguments().into_iter().map(|it| it.to_string_lossy().into_owned());
     let mut arguments = Vec::new();

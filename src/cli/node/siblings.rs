@@ -108,6 +108,11 @@ fn siblings(settings: &Settings) -> Vec<Sibling> {
     Instance::all().filter(|it| *it != settings.instance()).filter_map(sibling).collect()
 }
 
+/// Whether another instance has run in this folder.
+pub(super) fn exist(settings: &Settings) -> bool {
+    !siblings(settings).is_empty()
+}
+
 /// Refuses to start if the folder has an unrelated instance, unless one of the two has a secret, which keeps them from
 /// linking.
 pub(super) fn check_related(settings: &Settings) -> Result<(), Exit> {

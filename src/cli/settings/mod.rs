@@ -48,6 +48,11 @@ pub struct Settings {
     #[serde(skip)]
     pub(super) first_data: Option<PathBuf>,
 
+    /// Whether `data` was given, and not merely derived from the default for an instance.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(super) is_data_given: bool,
+
     /// The node's display name [default: the host name].
     #[arg(long, env = "QUORUMOR_NAME")]
     pub(super) name: Option<String>,
@@ -450,6 +455,7 @@ impl Settings {
     /// Fills unset flags from the `--config` file, and points `data` at this instance's directory.
     pub(super) fn with_config_file(self, config: Option<&Path>) -> Result<Self, Exit> {
         let merged = self.or(config.map(Self::read).transpose()?.unwrap_or_default());
+        let merged = Self { is_data_given: merged.data.is_some(), ..merged };
         Ok(match merged.data_directory().filter(|_| merged.instance() != Instance::FIRST) {
             Some(first) => {
                 let (data, first_data) =
@@ -562,6 +568,7 @@ impl Settings {
         Self {
             instance: self.instance.or(fallback.instance),
             first_data: self.first_data,
+            is_data_given: self.is_data_given,
             name: self.name.or(fallback.name),
             cluster: self.cluster.or(fallback.cluster),
             listen: self.listen.or(fallback.listen),
