@@ -2,7 +2,7 @@
 #
 # One node per Linux machine. Discovery needs the host's network:
 #   docker run --network host -v quorumor:/data quorumor node --create       # the first machine: prints a code
-#   docker run --network host -v quorumor:/data quorumor node --join CODE    # each other machine
+#   docker run -it --network host -v quorumor:/data quorumor node --join     # each other machine: asks for it
 #   docker run --network host -v quorumor:/data -d quorumor                  # later starts
 # Without it, publish -p 7400:7400/udp -p 7400:7400/tcp, and give the node --advertise THIS_HOST and --peer MEMBER.
 FROM rust:1.95-bookworm AS build

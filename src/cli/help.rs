@@ -14,7 +14,7 @@ Quorumor is a replicated key-value store for a LAN.
 Start here:
   quorumor dev                 three peers on this machine, with a dashboard
   quorumor node --create       the first machine of a LAN; prints a code
-  quorumor node --join CODE    each other machine
+  quorumor node --join         each other machine; asks for the code
   quorumor compare --quick     how long writes take to reach every peer
 ";
 

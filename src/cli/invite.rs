@@ -283,16 +283,18 @@ fn instructions(
     let peer = if member.is_detected { as_peers(member.listen) } else { printable(&member.peer) };
     let cluster = printable(&member.cluster);
     let join = match member.guest {
-        JoiningProgram::Node => format!("quorumor node --join {code}"),
+        JoiningProgram::Node => "quorumor node --join",
         JoiningProgram::FaceTwit if member.allows_faults => {
-            format!("quorumor facetwit --join {code} --allow-faults")
+            "quorumor facetwit --join --allow-faults"
         }
-        JoiningProgram::FaceTwit => format!("quorumor facetwit --join {code}"),
+        JoiningProgram::FaceTwit => "quorumor facetwit --join",
     };
     let command = if member.discovery {
-        format!("  {join}\n\nIf it finds no invitation, add --peer {peer}")
+        format!(
+            "  {join}\n\nand enter the code {code}\nIf it finds no invitation, add --peer {peer}"
+        )
     } else {
-        format!("  {join} --peer {peer}\n")
+        format!("  {join} --peer {peer}\n\nand enter the code {code}")
     };
     let loopback_warning = if member.listen.ip().is_loopback() {
         "\nOnly this machine can reach the member, because of its --listen."

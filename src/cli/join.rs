@@ -1,8 +1,9 @@
-//! `--join CODE`: obtains a cluster's secret from `quorumor invite`, and keeps it in the data directory.
+//! `--join`: asks for a code, obtains a cluster's secret from `quorumor invite`, and keeps it in the data directory.
 //!
 //! The secret and the cluster's shared settings are stored as a pair of files (`JoinFiles`). Comment lines at the start
 //! of the settings record the code that was redeemed, and whether FaceTwit did so.
 
+use std::io::{self, BufRead, IsTerminal, Read};
 use std::net::ToSocketAddrs;
 use std::path::Path;
 
@@ -16,10 +17,14 @@ use super::stored::{self, JoinFiles};
 pub(super) use crate::embed::joined::code_heading;
 use crate::embed::joined::{self, Admission, JoinError};
 use crate::net::invitation::Code;
+use crate::task;
 
 /// A join without `--peer` also tries the default ports of this many instances (`--instance N`) on this machine, in
 /// case the inviter runs in another folder.
 const LOCAL_INSTANCES_TRIED: usize = 5;
+
+/// How much of a line of standard input is read as the code.
+const CODE_LINE_BYTES_MAX: u64 = 256;
 
 /// This line in the stored settings marks a data directory that FaceTwit has joined or created.
 pub(super) const FACETWIT_MARK: &str = "# `quorumor facetwit` starts as this member.\n";
@@ -34,6 +39,46 @@ pub(super) enum JoiningProgram {
     /// When it is started without `--join` or `--secret-file`, it therefore resumes only from a directory that is
     /// marked with `FACETWIT_MARK`.
     FaceTwit,
+}
+
+/// Returns the code of a `--join` flag. If the flag has no value, asks for the code on standard input, which other
+/// accounts cannot see in the process list.
+///
+/// If the node `has_cluster` already, an empty answer gives `None`, so that repeating the command restarts the node.
+pub(super) async fn code_of(
+    flag: Option<Option<Code>>,
+    has_cluster: bool,
+) -> Result<Option<Code>, Exit> {
+    match flag {
+        Some(None) => task::spawn_blocking(move || ask_for_code(has_cluster)).await,
+        given => Ok(given.flatten()),
+    }
+}
+
+/// Reads a code from standard input. A person at a terminal is asked again after a typing error.
+fn ask_for_code(has_cluster: bool) -> Result<Option<Code>, Exit> {
+    let alternative =
+        if has_cluster { ", or nothing to stay in this directory's cluster" } else { "" };
+    loop {
+        eprintln!("Enter the code that --create or `quorumor invite` has printed{alternative}:");
+        let mut line = Vec::new();
+        io::stdin()
+            .lock()
+            .take(CODE_LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+            .map_err(|error| Exit::Failed.because(format!("cannot read the code: {error}")))?;
+        match String::from_utf8_lossy(&line).parse() {
+            Ok(code) => return Ok(Some(code)),
+            Err(_) if has_cluster && line.trim_ascii().is_empty() => return Ok(None),
+            Err(_) if line.is_empty() => {
+                return Err(Exit::Usage.because(
+                    "--join found no code on standard input: run it in a terminal, or pipe the code to it",
+                ));
+            }
+            Err(why) if io::stdin().is_terminal() => eprintln!("{why}"),
+            Err(why) => return Err(Exit::Usage.because(why)),
+        }
+    }
 }
 
 /// Joins with `code` unless that was done before, and completes `settings` from the data directory.

@@ -74,7 +74,7 @@ Or in three terminals:
 
 Start peers on a LAN:
   PROGRAM node --create       on the first machine; prints a code
-  PROGRAM node --join CODE    on each other machine
+  PROGRAM node --join         on each other machine; asks for the code
 
 Write and read:
   PROGRAM set KEY VALUE --wait
@@ -97,7 +97,7 @@ enum Command {
     Node(Box<node::NodeArgs>),
     /// Prints a code with which other machines join this member's cluster.
     ///
-    /// Run it beside a node that has a secret, and on each new machine `quorumor node --join CODE`. It listens on
+    /// Run it beside a node that has a secret, and on each new machine `quorumor node --join`. It listens on
     /// the TCP port with the number of the node's UDP port, until the code is used up, has expired, or was guessed
     /// wrongly 5 times. It ends the code that --create has printed.
     Invite(invite::InviteArgs),

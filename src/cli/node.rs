@@ -68,10 +68,12 @@ pub struct NodeArgs {
     #[arg(long, conflicts_with = "join")]
     create: bool,
 
-    /// Joins the cluster whose member has printed this code. The secret is kept in the data
+    /// Asks for the code that a member has printed, and joins its cluster. The secret is kept in the data
     /// directory, so later starts need only this machine's own flags.
+    ///
+    /// A script can pipe the code to standard input. Other accounts can see a CODE on the command line.
     #[arg(long, value_name = "CODE", env = "QUORUMOR_JOIN", hide_env_values = true)]
-    join: Option<Code>,
+    join: Option<Option<Code>>,
 }
 
 /// A setting that prevents a start. Converting it to [`Exit`] prints the message.
@@ -196,13 +198,16 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     let is_new_directory = settings.data_directory().is_some_and(last_directory::is_new);
     let existing_data_notice =
         settings.data_directory().filter(|_| args.create).and_then(banner::describe_kept_data);
-    if args.join.is_none() {
+    let has_cluster =
+        settings.data_directory().is_some_and(|it| JoinFiles::JOINED.secret_file(it).exists());
+    let code = join::code_of(args.join, has_cluster).await?;
+    if code.is_none() {
         siblings::copy_secret(&settings)?;
     }
     // Storing returns whether to invite other machines, which is so if the directory records no other member.
     let prints_join_code =
         args.create && stored::store_secret_and_settings(&settings, stored::NO_HEADING)?;
-    let settings = join::resolve_settings(settings, args.join, JoiningProgram::Node).await?;
+    let settings = join::resolve_settings(settings, code, JoiningProgram::Node).await?;
     let settings = siblings::add_peers_and_shared_settings(settings);
     siblings::check_related(&settings)?;
     last_directory::check_folder(&settings)?;

@@ -22,7 +22,8 @@ pub(super) fn arguments() -> Vec<OsString> {
             // Append a further group of digits to the join code.
             [.., flag, code]
                 if is_digit_group
-                    && (flag == "--join" || code.as_encoded_bytes().starts_with(b"--join=")) =>
+                    && ((flag == "--join" && !code.as_encoded_bytes().starts_with(b"-"))
+                        || code.as_encoded_bytes().starts_with(b"--join=")) =>
             {
                 code.push(argument)
             }

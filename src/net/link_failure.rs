@@ -72,7 +72,7 @@ impl LinkFailure {
         Self::new(
             Self::OTHER_CLUSTER,
             "it is announced on the LAN with another secret or cluster name",
-            "if it should be in this cluster, start it with --join CODE, or give both nodes the same --secret-file and --cluster",
+            "if it should be in this cluster, start it with --join, or give both nodes the same --secret-file and --cluster",
         )
     }
 
@@ -130,7 +130,7 @@ impl LinkFailure {
                 format_args!(
                     "this node listens on {local}, from where it reaches only this machine"
                 ),
-                "start it with a secret, as with --join CODE, and without --listen",
+                "start it with a secret, as with --join, and without --listen",
             ),
             _ => Self::new(
                 "no_route",

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use crate::common::{
-    NodeProcess, Reply, await_output, eventually, finish, free_port, quorumor, succeed,
+    NodeProcess, Reply, await_output, eventually, finish, free_port, input, quorumor, succeed,
 };
 use tempfile::{NamedTempFile, TempDir};
 
@@ -35,9 +35,19 @@ impl Home {
     }
 
     fn spawn(&self, folder: &str, line: &str) -> Running {
+        self.spawn_with_input(folder, line, "")
+    }
+
+    fn spawn_with_input(&self, folder: &str, line: &str, text: &str) -> Running {
         let output = NamedTempFile::new().unwrap();
         let file = || File::options().append(true).open(output.path()).unwrap();
-        let child = self.command(folder, line).stdout(file()).stderr(file()).spawn().unwrap();
+        let child = self
+            .command(folder, line)
+            .stdin(input(text))
+            .stdout(file())
+            .stderr(file())
+            .spawn()
+            .unwrap();
         Running(child, output)
     }
 
@@ -71,9 +81,13 @@ impl Running {
         self.after(start).split([' ', '/']).next().unwrap().to_owned()
     }
 
-    /// The flags of its invitation.
+    fn code(&self) -> String {
+        self.after("enter the code ")
+    }
+
+    /// The flags of its invitation, with the code among them.
     fn join(&self) -> String {
-        format!("--join {}", self.after("--join "))
+        format!("--join {} {}", self.code(), self.after("--join "))
     }
 }
 
@@ -295,6 +309,38 @@ fn create_on_a_used_directory_says_what_it_kept() {
     let afresh = home.node("a", "--create --data new");
     afresh.join();
     assert!(!afresh.said().contains("NEW_DIRECTORY"), "{}", afresh.said());
+}
+
+#[test]
+fn join_asks_for_the_code_that_no_printed_command_holds() {
+    let home = Home::new();
+    for (program, before_http) in
+        [("node --resp 0", "http   http://"), ("facetwit --page 0", "dashboard  http://")]
+    {
+        let (inviter, guest) = (format!("{program} a"), format!("{program} b"));
+        let first = home.start(&inviter, &format!("{program} {} --http 0 --create", listen()));
+        let (code, flags) = (first.code(), first.after(" --join "));
+        assert!(!flags.contains(&code), "{flags}");
+        // The number after the next flag is no part of a code.
+        let line = format!("{program} --join --http 0 {} {flags}", listen());
+        for (text, reason) in
+            [("", "standard input"), ("\n", "12 digits"), ("0000-0000-0099", "wrong")]
+        {
+            let refused = finish(home.command(&guest, &line).stdin(input(text)));
+            assert_eq!(refused.status.code(), Some(2), "{}", refused.stderr);
+            assert!(refused.stderr.contains(reason), "{}", refused.stderr);
+        }
+        // The same command restarts the member, with or without the code.
+        for text in [&format!("{code}\r\n"), &code, "\n", ""] {
+            let second = home.spawn_with_input(&guest, &line, text);
+            let http = second.address(before_http);
+            eventually("a link", || {
+                let status = succeed(quorumor().args(["status", "--json", &http]));
+                let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+                (status["peers"].as_array()?.len() == 1).then_some(())
+            });
+        }
+    }
 }
 
 #[test]

@@ -109,6 +109,13 @@ fn without_settings(program: &Path) -> Command {
     command
 }
 
+/// A standard input that holds a short text, and then ends.
+pub(crate) fn input(text: &str) -> Stdio {
+    let (reader, mut writer) = std::io::pipe().expect("a pipe");
+    writer.write_all(text.as_bytes()).expect("room in the pipe");
+    reader.into()
+}
+
 /// What a finished program left behind.
 pub(crate) struct Finished {
     pub(crate) status: ExitStatus,

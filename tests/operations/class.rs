@@ -259,7 +259,7 @@ fn a_peer_that_joins_keeps_its_name_and_brings_no_older_data() {
     let mut invite = invite.spawn().unwrap();
     let mut lines = BufReader::new(invite.stdout.take().unwrap()).lines().map_while(Result::ok);
     let code = lines
-        .find_map(|line| Some(line.split_once("--join ")?.1.split(' ').next()?.to_owned()))
+        .find_map(|line| Some(line.split_once("enter the code ")?.1.split(' ').next()?.to_owned()))
         .unwrap();
     for more in
         [format!(" --join {code} --name B\"é --peer {}", inviter.word_after("UDP ")), String::new()]

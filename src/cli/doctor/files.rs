@@ -27,7 +27,7 @@ pub(super) fn check_secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
             Finding::fail(
                 "secret",
                 format!("none, but other machines can reach {listen}: a node would not start"),
-                "--create on the first machine, --join CODE on the others, or `quorumor keygen FILE` and --secret-file FILE",
+                "--create on the first machine, --join on the others, or `quorumor keygen FILE` and --secret-file FILE",
             )
         };
     };

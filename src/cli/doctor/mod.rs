@@ -60,7 +60,7 @@ pub struct DoctorArgs {
 
     /// Accepted so that a node's flags can be repeated; the code is not used.
     #[arg(long = "join", value_name = "CODE")]
-    _join: Option<String>,
+    _join: Option<Option<String>>,
 
     /// Accepted likewise; nothing is created.
     #[arg(long = "create")]

@@ -114,7 +114,7 @@ pub(super) fn check_unjoined_lan_nodes(settings: &Settings) -> Option<Finding> {
     Some(Finding::warn(
         CHECK,
         format!("not linked with {nodes} on the LAN, such as {first}: this node has no secret"),
-        "start it in the folder where it joined, or run `quorumor invite` on a member and restart it with --join CODE",
+        "start it in the folder where it joined, or run `quorumor invite` on a member and restart it with --join",
     ))
 }
 
@@ -153,7 +153,7 @@ fn evaluate_trial(
             Finding::fail(
                 CHECK,
                 with_address("a node answers, but this one has not joined its cluster"),
-                "run `quorumor invite` there, and start this node with --join CODE",
+                "run `quorumor invite` there, and start this node with --join",
             )
         }
         // mDNS may have found a second address of a peer that is already linked, so this is only a warning.

@@ -113,6 +113,11 @@ pub(super) async fn resolve_settings(
     Ok(Settings { data: Some(directory), ..settings })
 }
 
+/// Whether FaceTwit has joined or created a group in this folder.
+pub(super) fn exists(settings: &Settings) -> bool {
+    last_matching(settings.first_directory(), |it| join::is_marked(it, FACETWIT_MARK)).is_some()
+}
+
 fn numbered_directories(first_directory: &Path) -> impl Iterator<Item = PathBuf> {
     [first_directory.to_owned()]
         .into_iter()

@@ -22,7 +22,7 @@ use super::join::JoiningProgram;
 use super::node::occupied;
 use super::settings::{PeerAddress, Settings, parse};
 use super::shutdown::Shutdown;
-use super::{Exit, invite, node};
+use super::{Exit, invite, join, node};
 use crate::api::http::{HttpAccess, HttpListener};
 use crate::classroom::Site;
 use crate::net::invitation::Code;
@@ -70,10 +70,10 @@ pub(super) struct FaceTwitArgs {
     #[arg(long, value_name = "FILE", value_parser = parse::path(), help_heading = LAN)]
     secret_file: Option<PathBuf>,
 
-    /// Runs one peer that joins with a code from --create or `quorumor invite`. Later starts in this folder need no
-    /// flag.
+    /// Asks for a code from --create or `quorumor invite`, and runs one peer that joins with it. Later starts in this
+    /// folder need no flag.
     #[arg(long, value_name = "CODE", help_heading = LAN)]
-    join: Option<Code>,
+    join: Option<Option<Code>>,
 
     /// The peer's display name [default: the host name].
     #[arg(long, help_heading = LAN)]
@@ -148,7 +148,8 @@ async fn resolve_settings(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit>
     if args.create {
         group::create(settings)
     } else {
-        Ok((group::resolve_settings(settings, args.join).await?, false))
+        let code = join::code_of(args.join, group::exists(&settings)).await?;
+        Ok((group::resolve_settings(settings, code).await?, false))
     }
 }
 
@@ -176,7 +177,7 @@ async fn start(settings: &Settings) -> Result<Cluster, Exit> {
             || data.is_some()
         {
             return Err(Exit::Usage.because(
-                "--name, --cluster, --listen, --peer and --data are for a peer on a LAN: add --create, --join CODE or \
+                "--name, --cluster, --listen, --peer and --data are for a peer on a LAN: add --create, --join or \
                  --secret-file FILE",
             ));
         }

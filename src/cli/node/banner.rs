@@ -19,7 +19,7 @@ use crate::server::admin::cluster_file::ClusterRecord;
 use crate::system::advice::quoted;
 use crate::text::{counted, printable, short_id};
 
-const HOW_TO_JOIN: &str = "to join a cluster on the LAN: run `quorumor invite` on a member, and restart this node with --join CODE";
+const HOW_TO_JOIN: &str = "to join a cluster on the LAN: run `quorumor invite` on a member, and restart this node with --join";
 
 /// How a start differs from a plain restart.
 pub(super) struct StartContext {

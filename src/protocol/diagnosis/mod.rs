@@ -208,7 +208,7 @@ impl Diagnoser {
                 self.members.format_choice(*count, nodes)
             ),
             Action::Reunite => "To reunite them, run `quorumor backup FILE` on the side that you give up, and stop its \
-                nodes. Start each with a new --data directory and `--join CODE`, then run `quorumor restore FILE --as-new`."
+                nodes. Start each with a new --data directory and `--join`, then run `quorumor restore FILE --as-new`."
                 .to_owned(),
             Action::Other(advice) => format!("{advice}."),
         }

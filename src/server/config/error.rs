@@ -12,7 +12,7 @@ pub enum StartError {
     /// Other machines could reach the node, and it has no secret.
     #[error(
         "{listen} can be reached by other machines, but there is no cluster secret: make one with \
-         `quorumor node --create` (or `quorumor keygen FILE` and --secret-file FILE), or --join CODE on later machines, or \
+         `quorumor node --create` (or `quorumor keygen FILE` and --secret-file FILE), or --join on later machines, or \
          listen on 127.0.0.1"
     )]
     NeedsSecret {

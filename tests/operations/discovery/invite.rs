@@ -130,7 +130,7 @@ fn a_join_neither_merges_old_data_nor_ends_alone() {
 
     // The demo does not become the member that `node` has made.
     world.stop("bob");
-    refuses(&world, "bob", "facetwit --name A", 2, "--join CODE");
+    refuses(&world, "bob", "facetwit --name A", 2, "--join");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn what_cannot_work_is_refused_with_the_remedy() {
         ("node --join 0000-0000-0098 --durability none", 2, "--durability none"),
         ("node --join 0000-0000-0098 --secret-file x", 2, "--secret-file"),
         ("node --join 0000-0000-0098", 3, "--peer"),
-        ("facetwit --name A", 2, "--join CODE"),
+        ("facetwit --name A", 2, "--join"),
         ("invite --machines 0", 2, "--machines"),
         ("invite --expires 3h", 2, "at most 2h"),
         ("invite", 3, "no node is listening"),
@@ -161,7 +161,7 @@ fn what_cannot_work_is_refused_with_the_remedy() {
 fn a_start_without_arguments_shows_how_to_begin() {
     let done = finish(&mut quorumor());
     assert_eq!(done.status.code(), Some(2));
-    for command in [" dev ", " node --join CODE", " node --create", " --help"] {
+    for command in [" dev ", " node --join", " node --create", " --help"] {
         assert!(done.stderr.contains(command), "{}", done.stderr);
     }
 }

@@ -107,6 +107,11 @@ impl World {
 
     /// Starts a node with a program and only these flags, in the machine's own folder.
     fn launch(&mut self, machine: &str, program: &[&str], flags: &[&str]) {
+        self.launch_with_input(machine, program, flags, "");
+    }
+
+    /// The same, with text on its standard input.
+    fn launch_with_input(&mut self, machine: &str, program: &[&str], flags: &[&str], input: &str) {
         let ready = self.folder.path().join(format!("{machine}.ready"));
         // It stays behind after a kill.
         let _ = fs::remove_file(&ready);
@@ -119,7 +124,7 @@ impl World {
         // Where its data goes.
         let own = self.folder.path().join(machine);
         fs::create_dir_all(&own).expect("a folder of ours");
-        self.spawn(machine, command.current_dir(own));
+        self.spawn(machine, command.current_dir(own).stdin(common::input(input)));
         eventually(&format!("{machine} to be ready"), || ready.exists().then_some(()));
     }
 
@@ -166,7 +171,7 @@ impl World {
     /// The code that the process of that name prints.
     fn code(&self, name: &str) -> String {
         eventually("a code", || {
-            Some(self.said(name).split_once("--join ")?.1.get(..14)?.to_owned())
+            Some(self.said(name).split_once("enter the code ")?.1.get(..14)?.to_owned())
         })
     }
 

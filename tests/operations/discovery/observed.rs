@@ -74,7 +74,7 @@ fn the_printed_command_joins_machines_with_two_cards() {
     world.launch("ada", &[PROGRAM], &["--create", "--discovery=off"]);
     let code = world.code("ada");
     let peers = "10.0.2.15:7400,10.77.0.1:7400";
-    assert_line(&world.said("ada"), &[&code, peers]);
+    assert_line(&world.said("ada"), &["--join", peers]);
     world.launch("bob", &[PROGRAM], &["--join", &code, "--peer", peers]);
     world.meet(&["ada", "bob"]);
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use super::unlinked::lan;
 use super::{World, ip};
-use crate::common::{PROGRAM, eventually, finish};
+use crate::common::{PROGRAM, eventually, finish, input};
 
 const MACHINES: [&str; 3] = ["server", "ada", "bob"];
 
@@ -119,10 +119,10 @@ impl Reader {
         }
     }
 
-    fn restart(&mut self, machines: &[&str], flags: &[&str]) {
+    fn restart(&mut self, machines: &[&str], flags: &[&str], input: &str) {
         for machine in machines {
             self.interrupt(machine);
-            self.world.launch(machine, &AS_USER, flags);
+            self.world.launch_with_input(machine, &AS_USER, flags, input);
         }
     }
 
@@ -152,7 +152,7 @@ impl Reader {
         }
         let (mut code, mut printed) = (String::new(), String::new());
         for Step { line, comment, shown } in steps(section) {
-            let line = line.replace("CODE", &code).replace("cargo run -- ", "quorumor ");
+            let line = line.replace("cargo run -- ", "quorumor ");
             let line = Vec::from_iter(line.split_whitespace());
             match line[..] {
                 // CI runs these itself, which `tests/tidy.rs` checks.
@@ -166,11 +166,11 @@ impl Reader {
                     self.start_in_terminal(terminal, &line[1..]);
                 }
                 ["quorumor", "node", ref flags @ ..] if comment.contains("first") => {
-                    self.restart(&["server"], flags);
-                    code = self.world.code("server").replace('-', " ");
+                    self.restart(&["server"], flags, "");
+                    code = self.world.code("server").replace('-', " ") + "\n";
                 }
                 ["quorumor", "node", ref flags @ ..] => {
-                    self.restart(&MACHINES[usize::from(comment.contains("other"))..], flags);
+                    self.restart(&MACHINES[usize::from(comment.contains("other"))..], flags, &code);
                     self.world.meet(&MACHINES);
                     for machine in MACHINES {
                         eventually("service", || {
@@ -196,7 +196,7 @@ impl Reader {
     /// Restarts all machines without flags, and expects this many relayed links at ada.
     fn check_later_start(&mut self, relayed: usize) {
         self.interrupt_all();
-        self.restart(&MACHINES, &[]);
+        self.restart(&MACHINES, &[], "");
         self.world.meet(&MACHINES);
         eventually("the expected links", || {
             (self.world.status("ada")["relayed"].as_array()?.len() == relayed).then_some(())
@@ -280,13 +280,14 @@ fn pasting_the_advice_keeps_the_cluster() {
                 .collect();
             assert!(refused.ends_with(&format!("{flags} --instance {terminal}\n")), "{refused}");
         }
-        world.spawn(terminal, world.quorumor("laptop").args(words));
+        let code = if flags == "--join" { world.code("1") } else { String::new() };
+        world.spawn(terminal, world.quorumor("laptop").args(words).stdin(input(&code)));
         eventually("a banner", || world.said(terminal).contains("dashboard").then_some(()));
     };
     start(&mut world, "1", "--create");
-    let join = format!("--join {}", world.code("1"));
+    world.code("1");
     assert!(!world.said("1").contains("THIS-MACHINE"));
-    ["2", "3"].iter().for_each(|terminal| start(&mut world, terminal, &join));
+    ["2", "3"].iter().for_each(|terminal| start(&mut world, terminal, "--join"));
     eventually("two peers", || world.said("3").contains("In sync with 2 peers").then_some(()));
     assert!(finish(world.quorumor("laptop").args(["set", "--wait", "k", "v"])).status.success());
     ["1", "2", "3"].iter().for_each(|terminal| world.stop(terminal));

@@ -101,8 +101,11 @@ pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice
 /// Describes the nodes that a new cluster still needs to form, as the text that follows "waiting for".
 pub(super) fn describe_missing_nodes(overview: &Overview) -> Option<String> {
     (overview.missing_node_count > 0).then(|| {
-        let (missing, layout) = (counted(overview.missing_node_count, "more node"), overview.layout);
-        format!("{missing} to form the cluster; start each with --join CODE, or with the secret and {layout}")
+        let (missing, layout) =
+            (counted(overview.missing_node_count, "more node"), overview.layout);
+        format!(
+            "{missing} to form the cluster; start each with --join, or with the secret and {layout}"
+        )
     })
 }
 
