@@ -7,6 +7,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_std::future::timeout;
@@ -28,7 +29,7 @@ use super::exit::print;
 use super::instance::{Instance, InstanceFlag};
 use super::settings::parse;
 use crate::api::http::HEADER;
-use crate::net::{IdentityError, read_private};
+use crate::embed::password::{PasswordError, PasswordForms, find_password, read_password};
 use crate::system::advice::quoted;
 use crate::task;
 use crate::text;
@@ -49,9 +50,6 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The largest response body, unless the caller sets its own limit. The status of 1,000 peers takes a tenth of this.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-
-/// How many leading bytes of a password file are used. Clients of 0.1.0 send only this prefix.
-const PASSWORD_BYTES_MAX: usize = 4096;
 
 /// A request body.
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -170,25 +168,21 @@ impl fmt::Display for Endpoint {
 /// Where the password comes from. It is never a flag's value, which other users can see.
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct Credentials {
-    /// A file with the node's password (a copy of its --requirepass-file).
+    /// A file with the node's password [default: the --requirepass-file of a node on this machine].
     #[arg(long, alias = "requirepass-file", value_name = "FILE", env = "QUORUMOR_PASSWORD_FILE")]
     #[arg(value_parser = parse::path())]
     password_file: Option<PathBuf>,
+
+    /// The password that an earlier request has found in the node's data directory.
+    #[arg(skip)]
+    found: Arc<OnceLock<PasswordForms>>,
 }
 
 impl Credentials {
     pub(super) fn password(&self) -> Result<Option<Vec<u8>>, PasswordError> {
-        self.password_file.as_deref().map(|path| Ok(read_password(path)?.decoded)).transpose()
+        let given = self.password_file.as_deref().map(read_password).transpose()?;
+        Ok(given.or_else(|| self.found.get().cloned()).map(|it| it.decoded))
     }
-}
-
-/// Why a password file cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum PasswordError {
-    #[error(transparent)]
-    File(#[from] IdentityError),
-    #[error("{} is empty: put the password into it", .0.display())]
-    Empty(PathBuf),
 }
 
 impl PasswordError {
@@ -199,32 +193,6 @@ impl PasswordError {
             Self::Empty(_) => Exit::Usage,
         }
     }
-}
-
-/// Reads a password, without trailing white space, from a file that only its owner can access.
-pub(super) fn read_password(path: &Path) -> Result<PasswordFile, PasswordError> {
-    let bytes = read_private(path)?;
-    // If the file is not text, its bytes are the password.
-    let text = text::decode(&bytes).ok();
-    let decoded = text.as_ref().map_or(bytes.as_slice(), String::as_bytes);
-    if decoded.trim_ascii_end().len() > PASSWORD_BYTES_MAX {
-        log::warn!("only the first {PASSWORD_BYTES_MAX} bytes of {path:?} are the password");
-    }
-    let [decoded, raw] = [decoded, bytes.as_slice()]
-        .map(|all| all.get(..PASSWORD_BYTES_MAX).unwrap_or(all).trim_ascii_end().to_vec());
-    if decoded.is_empty() {
-        Err(PasswordError::Empty(path.to_owned()))
-    } else {
-        Ok(PasswordFile { decoded, raw })
-    }
-}
-
-/// The two forms of a password that a node accepts.
-pub(super) struct PasswordFile {
-    /// The decoded text, as a user would type it.
-    pub(super) decoded: Vec<u8>,
-    /// The bytes as stored, with any byte order mark. Clients set up for 0.1.0 send this form.
-    pub(super) raw: Vec<u8>,
 }
 
 /// The address of a node's HTTP listener: a host name or IP address, with an optional port.
@@ -317,6 +285,7 @@ pub(super) struct Connection {
     sender: hyper::client::conn::http1::SendRequest<Body>,
     address: SocketAddr,
     password: Option<Vec<u8>>,
+    found_password: Arc<OnceLock<PasswordForms>>,
     /// The task that performs hyper's I/O. Dropping the connection cancels it.
     driver: Option<task::JoinHandle<hyper::Result<()>>>,
 }
@@ -349,7 +318,8 @@ impl Connection {
         let (sender, driver) =
             hyper::client::conn::http1::handshake(FuturesIo::new(stream)).await?;
         let driver = Some(task::spawn(driver));
-        Ok(Self { sender, address, password, driver })
+        let found_password = Arc::clone(&endpoint.credentials.found);
+        Ok(Self { sender, address, password, found_password, driver })
     }
 
     /// Sends a request, and returns once the head of the response has arrived.
@@ -359,17 +329,39 @@ impl Connection {
         path: &str,
         body: Option<Body>,
     ) -> Result<Response<Incoming>, FetchError> {
-        if body.is_some() {
-            // A node that denies an upload closes the connection, and the write error would hide the reason. So send a
-            // GET first. The node checks access before the method, so the GET reveals a denial and has no side effects.
-            let access_check = self.request(Method::GET, path, None).await?;
-            if matches!(access_check.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-                return Ok(access_check);
-            }
-            read_body(access_check).await?;
-            self.sender.ready().await?;
+        let Some(body) = body else { return self.request_or_log_in(method, path).await };
+        // A node that denies an upload closes the connection, and the write error would hide the reason. So send a GET
+        // first. The node checks access before the method, so the GET reveals a denial and has no side effects.
+        let access_check = self.request_or_log_in(Method::GET, path).await?;
+        if matches!(access_check.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            return Ok(access_check);
         }
-        self.request(method, path, body).await
+        read_body(access_check).await?;
+        self.sender.ready().await?;
+        self.request(method, path, Some(body)).await
+    }
+
+    /// Sends a request without a body. If the node wants a password and the user gave none, looks for it in the node's
+    /// data directory, and repeats the request.
+    async fn request_or_log_in(
+        &mut self,
+        method: Method,
+        path: &str,
+    ) -> Result<Response<Incoming>, FetchError> {
+        let response = self.request(method.clone(), path, None).await?;
+        if response.status() != StatusCode::UNAUTHORIZED || self.password.is_some() {
+            return Ok(response);
+        }
+        let denial = error_from_response(response).await;
+        self.sender.ready().await?;
+        let status = read_body(self.request(Method::GET, "/status", None).await?).await?;
+        let status: Value = serde_json::from_slice(&status).unwrap_or_default();
+        let found =
+            status["data"].as_str().and_then(|it| find_password(Path::new(it), self.address));
+        let found = found.ok_or(denial)?;
+        self.password = Some(self.found_password.get_or_init(|| found).decoded.clone());
+        self.sender.ready().await?;
+        self.request(method, path, None).await
     }
 
     async fn request(

@@ -3,13 +3,14 @@
 //! A setting that the flags and the `--config` file leave unset may come from two more places:
 //!
 //! - The data directory, in which `--create` and `--join` store the secret and the cluster's settings (module
-//!   `stored`).
+//!   `stored`), and which remembers the password file (module `password`).
 //! - The other `--instance` nodes in the same folder (module `siblings`).
 
 mod banner;
 pub(super) mod last_directory;
 mod notify;
 pub(super) mod occupied;
+pub(super) mod password;
 pub(super) mod siblings;
 
 use std::fmt;
@@ -25,7 +26,6 @@ use futures_lite::{StreamExt, future};
 use serde::Serialize;
 
 use self::banner::StartContext;
-use super::client::read_password;
 use super::defaults::DATA_DIRECTORY;
 use super::exit::{print, with_sources};
 use super::join::JoiningProgram;
@@ -35,8 +35,9 @@ use super::stored::{self, JoinFiles};
 use super::{Exit, invite, join};
 use crate::api::http::{HttpAccess, HttpListener, HttpSettings};
 use crate::api::resp::listener::RespListener;
-use crate::api::resp::settings::{CLIENTS_MAX, Password, Settings as RespSettings};
+use crate::api::resp::settings::{CLIENTS_MAX, Settings as RespSettings};
 use crate::api::resp::tls::Tls;
+use crate::embed::password::PasswordForms;
 use crate::embed::{DRAIN_TIMEOUT, INITIAL_VOTERS};
 use crate::net::invitation::Code;
 use crate::net::{self, Emulation, NodeIdentity, Secret};
@@ -211,6 +212,7 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     let settings = siblings::add_peers_and_shared_settings(settings);
     siblings::check_related(&settings)?;
     last_directory::check_folder(&settings)?;
+    let settings = password::with_remembered(settings)?;
     // A member of a cluster with a secret cannot link with its peers without that secret, and would run alone. So
     // refuse to start a member whose secret is missing, unless `--listen` shows that the user wants it to run alone.
     // The banner then has a warning.
@@ -308,9 +310,15 @@ pub(super) async fn wait_for_end(node: &Node, stop: impl Future<Output = ()>) ->
 }
 
 /// Starts the node and dials its peers, without client listeners.
-pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
+pub(super) async fn start(
+    settings: &Settings,
+    password: Option<PasswordForms>,
+) -> Result<Node, Exit> {
     let config = node_config(settings)?;
-    let options = start_options(settings)?;
+    let mut options = start_options(settings)?;
+    if let Some(password) = password.filter(|_| config.secret.is_none()) {
+        options.password_key = Some(password.link_key().await);
+    }
     settings.data_directory().map(occupied::check_owner).transpose()?;
     let node = Node::start_with(config, options).await.map_err(|error| {
         if is_salvageable(&error) {
@@ -327,9 +335,10 @@ pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
 
 /// Starts the node and opens its Redis and HTTP listeners.
 async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
-    let access = http_access(settings)?;
+    let password = password::read(settings)?;
+    let access = http_access(settings, password.as_ref())?;
     let tls = client_tls(settings)?;
-    let node = start(settings).await?;
+    let node = start(settings, password.clone()).await?;
     node.evictor().set_policy(settings.maxmemory_policy.unwrap_or_default());
     node.requests().set_conditional_writes(settings.conditional_writes.unwrap_or_default());
     let bind_error = |flag: &str, error: &dyn fmt::Display| {
@@ -363,6 +372,7 @@ async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
         HttpListener::open_with_access(node.clone(), address, access).await.map_err(|error| {
             bind_error("--http", &format!("cannot listen for HTTP on {address}: {error}"))
         })?;
+    password::remember(&node, settings, password.as_ref(), &[resp.address(), http.address()])?;
     // Lets the dashboard run `compare`.
     http.enable_comparison(super::compare::dashboard::compare);
     invite::register_route(&http, &node, settings, JoiningProgram::Node);
@@ -459,7 +469,12 @@ pub(super) fn setting_problems(
     settings: &Settings,
 ) -> impl Iterator<Item = (&'static str, String)> {
     let checks = [
-        ("password", http_access(settings).err()),
+        (
+            "password",
+            password::with_remembered(settings.clone())
+                .and_then(|it| http_access(&it, password::read(&it)?.as_ref()))
+                .err(),
+        ),
         ("tls", client_tls(settings).err()),
         ("profile", emulation(settings).err()),
         ("secret", second_secret(settings).err()),
@@ -565,19 +580,21 @@ fn client_tls(settings: &Settings) -> Result<Option<Tls>, InvalidSetting> {
     tls::load(certificate, key, settings.tls_ca_cert_file.as_deref()).map_err(InvalidSetting::usage)
 }
 
-/// Reads the password, and the rules on who needs it. The Redis listener uses them too.
-fn http_access(settings: &Settings) -> Result<HttpAccess, InvalidSetting> {
-    let password = settings.requirepass_file.as_deref().map(read_password).transpose();
-    let password = password
-        .map_err(|error| InvalidSetting::new(error.exit(), error))?
-        // Accept the password both as decoded text and as the file's raw bytes.
-        .map(|file| Password::new(&file.decoded).or(&file.raw));
-    let authenticates_local = settings.http_auth == Some(HttpAuth::Always);
-    if authenticates_local && password.is_none() {
+/// Returns the rules on who needs the password. The Redis listener uses them too.
+fn http_access(
+    settings: &Settings,
+    password: Option<&PasswordForms>,
+) -> Result<HttpAccess, InvalidSetting> {
+    let authenticates_local = settings.http_auth != Some(HttpAuth::Remote);
+    if settings.http_auth == Some(HttpAuth::Always) && password.is_none() {
         return Err(InvalidSetting::usage("--http-auth always needs --requirepass-file FILE"));
     }
     let settings = HttpSettings { protected: settings.protected_mode != Some(YesNo::No) };
-    Ok(HttpAccess { settings, password, authenticates_local })
+    Ok(HttpAccess {
+        settings,
+        password: password.map(PasswordForms::verifier),
+        authenticates_local,
+    })
 }
 
 /// Writes the ready file atomically.

@@ -10,9 +10,10 @@ use self::enrollment::Enrollment;
 use super::db::{Db, Listeners};
 use super::error::Error;
 use super::inviter::Inviter;
+use super::password::{PasswordForms, PasswordRecord, read_password};
 use crate::api::http::{HttpAccess, HttpListener};
 use crate::api::resp::listener::{OpenError, RespListener};
-use crate::api::resp::settings::{Password, Settings};
+use crate::api::resp::settings::Settings;
 use crate::net::{self, NodeIdentity, Secret};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::config::Durability;
@@ -59,7 +60,7 @@ pub struct Builder {
     replicas: Option<usize>,
     redis: Option<SocketAddr>,
     http: Option<SocketAddr>,
-    password: Option<Password>,
+    password: Option<PasswordForms>,
 }
 
 impl Builder {
@@ -207,9 +208,11 @@ impl Builder {
         Self { http: Some(address), ..self }
     }
 
-    /// Requires a password from all Redis clients, and from other machines for HTTP admin routes.
+    /// Requires a password from all Redis clients and for the HTTP admin routes. Without a secret, peers need the same
+    /// password. The default is the password file with which `quorumor node` has used the data directory, if any.
     pub fn password(self, password: impl AsRef<[u8]>) -> Self {
-        Self { password: Some(Password::new(password.as_ref())), ..self }
+        let decoded = password.as_ref().to_vec();
+        Self { password: Some(PasswordForms { raw: decoded.clone(), decoded }), ..self }
     }
 
     /// Recovers the data directory, opens the listeners and begins to dial. It does not wait for peers.
@@ -220,7 +223,16 @@ impl Builder {
     pub async fn start(mut self) -> Result<Db, Error> {
         self.enrollment = self.enrollment.take().or_else(|| self.stored_enrollment());
         self.check_settings().map_err(Error::Invalid)?;
+        if self.password.is_none() {
+            self.password = self.remembered_password().map_err(|why| {
+                Error::start(format!("the data directory was used with a password: {why}"))
+            })?;
+        }
         let secret = Box::pin(self.obtain_secret()).await?;
+        let password_key = match self.password.clone().filter(|_| secret.is_none()) {
+            Some(password) => Some(password.link_key().await),
+            None => None,
+        };
         // Check again, now that the cluster's shared settings are filled in.
         self.check_settings().map_err(Error::Invalid)?;
         let peers = self.parsed_peers().map_err(Error::Invalid)?;
@@ -230,6 +242,7 @@ impl Builder {
             is_invited: matches!(self.enrollment, Some(Enrollment::Join(_)))
                 || self.data_dir.as_deref().is_some_and(super::joined::was_invited),
             merge: self.allows_merge,
+            password_key,
             clock: self.clock.unwrap_or_default(),
             initial_voters: self.voters.is_none().then_some(INITIAL_VOTERS),
             layout: self.requested_layout().map_err(Error::Invalid)?,
@@ -250,6 +263,13 @@ impl Builder {
         }
         let inviter = Inviter::new(self.shared_toml(node.layout()));
         Ok(Db::spawn(node, listeners, inviter))
+    }
+
+    /// Reads the password file that the data directory remembers.
+    fn remembered_password(&self) -> Result<Option<PasswordForms>, String> {
+        let record = self.data_dir.as_deref().map(PasswordRecord::read).transpose()?.flatten();
+        let file = record.and_then(|it| it.file);
+        file.as_deref().map(read_password).transpose().map_err(|error| error.to_string())
     }
 
     fn parsed_peers(&self) -> Result<Vec<(String, u16)>, String> {
@@ -288,7 +308,7 @@ impl Builder {
             "discovery needs `create`, `join` or `secret_file`, and a `listen` address that is not loopback"
         } else if self.durability == Some(Durability::Always) && self.data_dir.is_none() {
             "`sync_every_write` needs `data_dir`"
-        } else if self.password.as_ref().is_some_and(|password| password.matches(b"")) {
+        } else if self.password.as_ref().is_some_and(|password| password.decoded.is_empty()) {
             "the password is empty"
         } else {
             return Ok(());
@@ -342,14 +362,15 @@ impl Builder {
             let text = format!("cannot listen for {what} on {address}: {cause}");
             Error::start(std::io::Error::new(cause.kind(), text))
         };
+        let password = self.password.as_ref().map(PasswordForms::verifier);
         if let Some(address) = self.redis {
-            let settings = Settings { password: self.password.clone(), ..Settings::default() };
+            let settings = Settings { password: password.clone(), ..Settings::default() };
             let listener = RespListener::open(node.clone(), address, settings)
                 .map_err(|OpenError::Listen { source, .. }| failed("Redis", address, source))?;
             listeners.redis = Some(listener);
         }
         if let Some(address) = self.http {
-            let access = HttpAccess { password: self.password.clone(), ..HttpAccess::default() };
+            let access = HttpAccess { password, ..HttpAccess::default() };
             let listener = HttpListener::open_with_access(node.clone(), address, access).await;
             listeners.http = Some(listener.map_err(|cause| failed("HTTP", address, cause))?);
         }

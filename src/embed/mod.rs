@@ -19,6 +19,7 @@ mod error;
 mod inviter;
 mod items;
 pub(crate) mod joined;
+pub(crate) mod password;
 mod replica;
 mod scan;
 mod value;

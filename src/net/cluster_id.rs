@@ -81,7 +81,7 @@ impl ClusterIdCheck {
     ) -> Self {
         let cluster_id_of = |secret: &Secret| OriginalClusterId {
             tag: secret.discovery_tag(cluster),
-            is_public: *secret == Secret::public(),
+            is_public: secret.is_public(),
         };
         let is_empty = !stored.has_data && stored.members.is_empty();
         Self {

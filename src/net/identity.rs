@@ -24,17 +24,19 @@
 //! Not implemented: wiping secrets from memory (it takes `unsafe` or one more dependency, and the process holds derived
 //! keys as long as it runs anyway), and per-node secrets.
 //!
-//! Sources: RFC 5869 (HKDF), RFC 8410 (Ed25519 in PKCS#8), RFC 8446 (TLS 1.3), RFC 9001 (QUIC-TLS).
+//! Sources: RFC 5869 (HKDF), RFC 8018 (PBKDF2), RFC 8410 (Ed25519 in PKCS#8), RFC 8446 (TLS 1.3),
+//! RFC 9001 (QUIC-TLS).
 
 use std::fmt;
 use std::fs;
 use std::io::Write;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
-use ring::{digest, hkdf};
+use ring::{digest, hkdf, pbkdf2};
 use rustls::crypto::{CryptoProvider, ring as provider};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
@@ -53,10 +55,16 @@ const SECRET_PREFIX: &str = "quorumor-secret-1:";
 const NODE_KEY_LABEL: &[u8] = b"quorumor node key, version 1";
 /// The length of the checksum in a secret's text form. It misses one typing error in 4 billion.
 const CHECKSUM_BYTES: usize = 4;
+/// The iterations of PBKDF2 for a link key. Nodes with different numbers would not link.
+const PASSWORD_ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("it is not zero");
 
 /// The secret that the nodes of one cluster share.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret([u8; 32]);
+pub struct Secret {
+    bytes: [u8; 32],
+    /// Takes the place of `bytes` for the certificate authority only; see [`Secret::from_password`].
+    password_key: Option<[u8; 32]>,
+}
 
 /// A node's key pair, stored as the 32-byte seed from which it is derived.
 #[derive(Clone)]
@@ -117,7 +125,7 @@ impl Secret {
     /// # Errors
     /// [`IdentityError::Random`] when that source fails.
     pub fn generate() -> Result<Self, IdentityError> {
-        Ok(Self(random_bytes()?))
+        Ok(Self::from_bytes(random_bytes()?))
     }
 
     /// Generates a secret for one run of one process. It is never stored, so no other process can join.
@@ -130,7 +138,28 @@ impl Secret {
 
     /// Returns the well-known secret, for nodes that are reachable only from their own machine.
     pub fn public() -> Self {
-        Self(sha256(b"quorumor without a secret: this machine only"))
+        Self::from_bytes(sha256(b"quorumor without a secret: this machine only"))
+    }
+
+    /// Returns the key for the links of a node that has a password but no secret. It takes some tenths of a second,
+    /// because anyone who can connect to the node can test guesses against its certificate.
+    ///
+    /// Only nodes with the same password link. In all else it is the public secret, so a data directory keeps its
+    /// cluster ID when its password changes.
+    pub(crate) fn from_password(password: &[u8]) -> Self {
+        let mut key = [0; 32];
+        let salt = b"quorumor link key from a password, version 1";
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, PASSWORD_ROUNDS, salt, password, &mut key);
+        Self { password_key: Some(key), ..Self::public() }
+    }
+
+    /// Whether this stands in for a missing secret, with or without a password.
+    pub(super) fn is_public(&self) -> bool {
+        self.bytes == Self::public().bytes
+    }
+
+    fn from_bytes(bytes: [u8; 32]) -> Self {
+        Self { bytes, password_key: None }
     }
 
     /// Reads the secret from `path`. Lines that begin with `#` and empty lines are skipped.
@@ -179,8 +208,8 @@ impl Secret {
 
     /// The secret as text, for its file or an invitation's encrypted payload. There is no `Display` on purpose.
     pub fn to_text(&self) -> String {
-        let mut bytes = self.0.to_vec();
-        bytes.extend_from_slice(&checksum(&self.0));
+        let mut bytes = self.bytes.to_vec();
+        bytes.extend_from_slice(&checksum(&self.bytes));
         format!("{SECRET_PREFIX}{}", HEX.encode(&bytes))
     }
 
@@ -193,13 +222,14 @@ impl Secret {
     /// derived from the secret and the cluster's name, and reveals neither.
     pub(crate) fn discovery_tag(&self, cluster: &str) -> [u8; 8] {
         let purpose = format!("quorumor discovery tag, version 1: {cluster}");
-        let [a, b, c, d, e, f, g, h, ..] = derive_key(&self.0, purpose.as_bytes());
+        let [a, b, c, d, e, f, g, h, ..] = derive_key(&self.bytes, purpose.as_bytes());
         [a, b, c, d, e, f, g, h]
     }
 
     /// Derives the certificate authority, which is the same for every holder of the secret.
     fn authority(&self) -> Result<Authority, IdentityError> {
-        let key = ed25519_key(&derive_key(&self.0, b"quorumor cluster authority, version 1"))?;
+        let seed = self.password_key.unwrap_or(self.bytes);
+        let key = ed25519_key(&derive_key(&seed, b"quorumor cluster authority, version 1"))?;
         let mut params = rcgen::CertificateParams::new(Vec::<String>::new())?;
         // Each authority has a distinct name, so that another cluster's certificate fails with "unknown issuer" rather
         // than "bad signature".
@@ -493,7 +523,7 @@ fn parse_secret(text: &str) -> Result<Secret, &'static str> {
     if given_checksum != checksum(secret) {
         return Err("its checksum is wrong: a digit was changed or left out");
     }
-    Ok(Secret(*secret))
+    Ok(Secret::from_bytes(*secret))
 }
 
 /// Reads a short file that holds a secret of any kind.
@@ -513,6 +543,16 @@ pub fn read_private(path: &Path) -> Result<Vec<u8>, IdentityError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Nodes of different releases must derive the same key. The expected one is from Python's `hashlib`.
+    #[test]
+    fn a_password_gives_a_fixed_key_and_the_public_cluster_id() {
+        let secret = Secret::from_password(b"sesame");
+        let expected = "07e8d09612ae9fc58d47ea64aaa76fc7836b9422c308dd1e6ccf4f637dec34e9";
+        assert_eq!(HEX.encode(&secret.password_key.unwrap()), expected);
+        assert!(secret.is_public());
+        assert_eq!(secret.discovery_tag("a"), Secret::public().discovery_tag("a"));
+    }
 
     #[test]
     fn a_secret_round_trips_through_text_and_file() {
@@ -548,7 +588,7 @@ mod tests {
     /// Each error names the problem, and never quotes the input.
     #[test]
     fn malformed_secrets_are_refused_without_being_shown() {
-        let good = Secret([7; 32]).to_text();
+        let good = Secret::from_bytes([7; 32]).to_text();
         let mut flipped = good.clone();
         flipped.replace_range(30..31, if &good[30..31] == "0" { "1" } else { "0" });
         let cases = [
@@ -565,7 +605,7 @@ mod tests {
             assert!(error.contains(expected), "{expected}: {error}");
             assert!(!error.contains("0707") && !error.contains("horse"), "{error}");
         }
-        assert_eq!(format!("{:?}", Secret([7; 32])), "Secret(hidden)");
+        assert_eq!(format!("{:?}", Secret::from_bytes([7; 32])), "Secret(hidden)");
     }
 
     #[test]
@@ -586,7 +626,7 @@ mod tests {
         let identity = NodeIdentity::from_seed([3; 32]).unwrap();
         assert_eq!(NodeIdentity::from_seed([3; 32]).unwrap().node_id(), identity.node_id());
         assert_ne!(NodeIdentity::from_seed([4; 32]).unwrap().node_id(), identity.node_id());
-        let authority = Secret([1; 32]).authority().unwrap();
+        let authority = Secret::from_bytes([1; 32]).authority().unwrap();
         let key = ed25519_key(&identity.derive_key(NODE_KEY_LABEL)).unwrap();
         let certificate = leaf_certificate(&authority, &key).unwrap();
         assert_eq!(node_id_of_certificate(&certificate).unwrap(), identity.node_id());
@@ -596,8 +636,8 @@ mod tests {
     #[test]
     fn every_holder_of_a_secret_derives_the_same_authority() {
         let key_of = |secret: &Secret| secret.authority().unwrap().key().serialize_der();
-        assert_eq!(key_of(&Secret([1; 32])), key_of(&Secret([1; 32])));
-        assert_ne!(key_of(&Secret([1; 32])), key_of(&Secret([2; 32])));
+        assert_eq!(key_of(&Secret::from_bytes([1; 32])), key_of(&Secret::from_bytes([1; 32])));
+        assert_ne!(key_of(&Secret::from_bytes([1; 32])), key_of(&Secret::from_bytes([2; 32])));
     }
 
     #[test]

@@ -42,7 +42,8 @@ impl LinkFailure {
     pub(super) fn refusal(reason: RefusedReason, cause: &str) -> Self {
         let remedy = match reason {
             RefusedReason::WrongSecret => {
-                "give every machine one secret: with `quorumor invite` and --join, or as a copy with --secret-file"
+                "give every machine one secret: with `quorumor invite` and --join, or as a copy with --secret-file. \
+                 Nodes without a secret need the same password, and release 0.12 or later if they have one"
             }
             RefusedReason::Cluster if cause.contains(FOREIGN_DATA_PREFIX) => {
                 "restart that node with its former secret and name, or start it empty with a new \

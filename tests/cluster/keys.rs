@@ -99,14 +99,16 @@ fn passwords_and_certificates_are_used() {
         ["--tls-key-file", &key],
         ["--tls-ca-cert-file", &certificate],
         ["--requirepass-file", &password],
-        ["--http-auth", "always"],
     ];
     let node = NodeProcess::start_with("ada", &[], flags.as_flattened());
+    // Commands would find the file where the node has read it.
+    let moved = format!("{password}.moved");
+    fs::rename(&password, &moved).unwrap();
     let mut line = vec!["set", "k", "v", "--wait"];
     for (code, missing) in [
         (3, &["--ca-file", &certificate][..]),
         (3, &["--cert-file", &certificate, "--key-file", &key]),
-        (7, &["--password-file", &password]),
+        (7, &["--password-file", &moved]),
     ] {
         assert_ends(command(&node, &line), code, missing[0]);
         line.extend(missing);

@@ -10,6 +10,7 @@ mod examples;
 mod harness;
 mod keys;
 mod mistakes;
+mod password;
 #[cfg(unix)]
 mod released;
 mod replicas;

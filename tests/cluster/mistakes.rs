@@ -12,22 +12,22 @@ use crate::common::{
 use tempfile::{NamedTempFile, TempDir};
 
 /// An account's home directory.
-struct Home(TempDir);
+pub(crate) struct Home(TempDir);
 
 /// A process that is killed when this is dropped.
-struct Running(Child, NamedTempFile);
+pub(crate) struct Running(Child, NamedTempFile);
 
 impl Home {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
-    fn folder(&self, name: &str) -> PathBuf {
+    pub(crate) fn folder(&self, name: &str) -> PathBuf {
         fs::create_dir_all(self.0.path().join(name)).unwrap();
         self.0.path().join(name).canonicalize().unwrap()
     }
 
-    fn command(&self, folder: &str, line: &str) -> Command {
+    pub(crate) fn command(&self, folder: &str, line: &str) -> Command {
         let mut command = quorumor();
         command.args(line.split_whitespace()).current_dir(self.folder(folder));
         command.envs(["XDG_STATE_HOME", "LOCALAPPDATA"].map(|name| (name, self.0.path())));
@@ -52,7 +52,7 @@ impl Home {
     }
 
     /// Starts a command, and waits for its banner.
-    fn start(&self, folder: &str, line: &str) -> Running {
+    pub(crate) fn start(&self, folder: &str, line: &str) -> Running {
         let mut running = self.spawn(folder, line);
         eventually("a banner", || {
             assert!(running.0.try_wait().unwrap().is_none(), "{line}: {}", running.said());
@@ -61,23 +61,23 @@ impl Home {
         running
     }
 
-    fn node(&self, folder: &str, flags: &str) -> Running {
+    pub(crate) fn node(&self, folder: &str, flags: &str) -> Running {
         self.start(folder, &format!("node {} --resp 0 --http 0 {flags}", listen()))
     }
 }
 
 impl Running {
-    fn said(&self) -> String {
+    pub(crate) fn said(&self) -> String {
         await_output(self.0.id());
         fs::read_to_string(self.1.path()).unwrap()
     }
 
     /// The rest of the line in which it prints `start`.
-    fn after(&self, start: &str) -> String {
+    pub(crate) fn after(&self, start: &str) -> String {
         eventually(start, || Some(self.said().split_once(start)?.1.split_once('\n')?.0.to_owned()))
     }
 
-    fn address(&self, start: &str) -> String {
+    pub(crate) fn address(&self, start: &str) -> String {
         self.after(start).split([' ', '/']).next().unwrap().to_owned()
     }
 
@@ -99,7 +99,7 @@ impl Drop for Running {
 }
 
 /// An invitation needs the port for TCP too.
-fn listen() -> String {
+pub(crate) fn listen() -> String {
     format!("--listen 127.0.0.1:{}", free_port())
 }
 

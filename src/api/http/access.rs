@@ -5,11 +5,11 @@
 //! | monitoring: `/health`, `/ready`, `/metrics` | no | all |
 //! | status: `/`, `/status`, `/members`, `/shards`, `/agreement` | yes | all |
 //! | status: the dashboard's files, events, timeline and report | yes | all |
-//! | admin: every other route, so a new one is closed by default | yes | this machine |
+//! | admin: every other route, so a new one is closed by default | yes | this machine, if no password is set |
 //!
-//! The right password (Basic, RFC 7617, or Bearer, RFC 6750) passes every check. With `authenticates_local`, this
-//! machine needs it for admin routes too. If no password is set and protected mode is off, admin routes are open to
-//! all.
+//! The right password (Basic, RFC 7617, or Bearer, RFC 6750) passes every check. This machine needs it for
+//! admin routes too, unless `authenticates_local` is turned off. If no password is set and protected mode is off, admin
+//! routes are open to all.
 //!
 //! The `Host` check accepts only an IP address or `localhost`. It defeats DNS rebinding, in which a web page points its
 //! own domain at the node. The monitoring routes skip the check, because monitors use host names and these routes
@@ -26,15 +26,21 @@ use crate::api::resp::settings::Password;
 use crate::net::discovery::interfaces;
 
 /// Decides who may use which routes of an [`HttpListener`](super::HttpListener).
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct HttpAccess {
     /// The rules that apply when no password is set.
     pub settings: HttpSettings,
-    /// The password that other machines must send to admin routes.
+    /// The password that callers must send to admin routes.
     pub password: Option<Password>,
-    /// Whether this machine must send the password too. Has no effect without a password.
+    /// Whether this machine must send the password too, which is the default. Has no effect without a password.
     pub authenticates_local: bool,
+}
+
+impl Default for HttpAccess {
+    fn default() -> Self {
+        Self { settings: HttpSettings::default(), password: None, authenticates_local: true }
+    }
 }
 
 /// Why a request is denied.
@@ -112,7 +118,7 @@ impl HttpAccess {
 }
 
 /// Whether a connection from `source` comes from this machine.
-pub(super) fn is_own_address(source: IpAddr) -> bool {
+pub(crate) fn is_own_address(source: IpAddr) -> bool {
     match source.to_canonical() {
         source if source.is_loopback() => true,
         // A machine on another network link may have the same link-local address, so such a source proves nothing.

@@ -66,6 +66,7 @@ use crate::server::{Cluster, Node};
 use crate::task;
 
 pub use access::HttpAccess;
+pub(crate) use access::is_own_address;
 pub(crate) use dashboard::{Comparer, Progress};
 #[cfg(feature = "cli")]
 pub(crate) use mounted::MountedDashboard;

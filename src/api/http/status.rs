@@ -37,6 +37,8 @@ struct FullStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     layout: Option<Layout>,
     resp: Option<RespStatus>,
+    /// The absolute path of the data directory, in which commands on this machine find the password.
+    data: Option<String>,
 }
 
 /// The node's Redis listener.
@@ -61,6 +63,8 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
     let listener = node.redis().redis_listeners().pop();
     let resp = listener.map(|it| RespStatus { address: it.bound_address(), tls: it.has_tls() });
     let conflict_records = node.host().conflicts.lock().records.count();
+    let data =
+        node.config().storage.as_ref().and_then(|it| std::path::absolute(&it.directory).ok());
     json(
         StatusCode::OK,
         &FullStatus {
@@ -77,6 +81,7 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
             caution: node.admin().members.split_warning(),
             layout,
             resp,
+            data: data.map(|it| it.display().to_string()),
         },
     )
 }

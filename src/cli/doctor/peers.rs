@@ -14,6 +14,7 @@ use std::sync::Arc;
 use futures_lite::future;
 
 use super::{Finding, Health};
+use crate::cli::node::password;
 use crate::cli::settings::{LookOnLan, PeerAddress, Settings, parse};
 use crate::net::{LinkFailure, Membership, NodeIdentity, RefusedReason, Secret, Trial, invitation};
 use crate::protocol::wire::level::Levels;
@@ -193,12 +194,18 @@ fn build_trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
     // Linking with another machine requires a secret, and with a secret the node would listen beyond loopback.
     let needs_secret =
         settings.secret_file.is_some() || settings.peer.iter().flatten().any(is_remote);
+    let secret = match read(settings.secret_file.as_deref())? {
+        Some(secret) => secret,
+        None => password::read(&password::with_remembered(settings.clone()).ok()?)
+            .ok()?
+            .map_or_else(Secret::public, |it| Secret::from_password(&it.decoded)),
+    };
     Some(Trial {
         listen: settings.listen_with(needs_secret),
         id,
         name: settings.name.clone().unwrap_or(defaults.name),
         cluster: settings.cluster.clone().unwrap_or(defaults.cluster),
-        secret: read(settings.secret_file.as_deref())?.unwrap_or_else(Secret::public),
+        secret,
         second_secret: read(settings.second_secret_file.as_deref())?,
         levels: Levels { max: wire_level_max, ..Levels::BUILD },
         layout: data

@@ -23,7 +23,7 @@ use crate::text::counted;
 /// A running node's responses to `/status` and `/invitation`.
 pub(super) struct RunningNode {
     status: Value,
-    /// Null if the node has no secret file, or requires a password.
+    /// Null if the node has no secret file, or requires a password that this account cannot read.
     invitation: Value,
 }
 
@@ -58,9 +58,10 @@ impl RunningNode {
                 .fill_settings(given)
                 .map(|settings| self.fill_from_node(settings));
         }
-        // Use the node's own directory. Prefer the absolute path from `/invitation`, because the one in `/status` may
-        // be relative to another working directory.
-        let paths = [&self.invitation["data"], &self.status["storage"]["directory"]];
+        // Use the node's own directory. Prefer an absolute path, because the one under `storage` may be relative to
+        // another working directory.
+        let paths =
+            [&self.status["data"], &self.invitation["data"], &self.status["storage"]["directory"]];
         let path = paths.into_iter().find_map(Value::as_str).map(PathBuf::from);
         given.data = path.filter(|it| lock_holder(it).is_some());
         if given.data.is_none() && !self.invitation.is_null() {

@@ -183,7 +183,12 @@ async fn start(settings: &Settings) -> Result<Cluster, Exit> {
         }
         return Site::start_peers().await.map_err(|error| Exit::Failed.because(error));
     }
-    let node = node::start(settings).await?;
+    if node::password::with_remembered(settings.clone())?.password_file().is_some() {
+        return Err(Exit::Refused.because(
+            "the data directory has a password, and FaceTwit asks for none: pass another --data",
+        ));
+    }
+    let node = node::start(settings, None).await?;
     if let Some(layout) = node.layout() {
         node.close().await;
         return Err(Exit::Usage.because(format!(

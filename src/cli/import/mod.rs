@@ -31,10 +31,10 @@ use self::expected_keys::ExpectedKeys;
 use self::source::{SentinelOptions, Source};
 use self::summary::{Job, Summary};
 use super::Exit;
-use super::client::read_password;
 use super::defaults::RESP_PORT;
 use super::instance::InstanceFlag;
 use super::settings::parse;
+use crate::embed::password::read_password;
 use crate::text;
 
 /// The environment variable with the source's password.

@@ -19,6 +19,7 @@ use crate::cli::client::{Endpoint, FetchError, fetch};
 use crate::cli::defaults::RESP_PORT;
 use crate::cli::resp::{REPLY_TIMEOUT, Transport, command, tls};
 use crate::cli::settings::parse;
+use crate::embed::password::find_password;
 use crate::text;
 
 // The flags that select a node's Redis listener.
@@ -52,6 +53,8 @@ struct Listener {
     has_tls: bool,
     /// The id of the node that should answer.
     node: Option<String>,
+    /// The node's data directory, if its HTTP API has named one.
+    data: Option<PathBuf>,
 }
 
 /// An authenticated connection.
@@ -98,8 +101,8 @@ impl Target {
     pub(in crate::cli) fn connect(&self) -> Result<Connection, Failure> {
         let password =
             self.endpoint.credentials.password().map_err(|it| Failure::new(it.exit(), it))?;
-        let Listener { host, port, has_tls, node } = match self.resp.clone() {
-            Some((host, port)) => Listener { host, port, has_tls: false, node: None },
+        let Listener { host, port, has_tls, node, data } = match self.resp.clone() {
+            Some((host, port)) => Listener { host, port, has_tls: false, node: None, data: None },
             None => self.find_listener()?,
         };
         let client_certificate = self.cert_file.as_deref().zip(self.key_file.as_deref());
@@ -119,6 +122,8 @@ impl Target {
         } else {
             "is this the node's --resp address?"
         };
+        let password = password
+            .or_else(|| Some(find_password(&data?, transport.peer_address().ok()?)?.decoded));
         let mut connection =
             Connection { transport, address, failure_advice, has_sent_write: false };
         connection.query::<()>(&password.map_or(cmd("PING"), |it| command("AUTH", it)))?;
@@ -186,6 +191,7 @@ impl Target {
             port: bound_address.port(),
             has_tls: status["resp"]["tls"] == true,
             node,
+            data: status["data"].as_str().map(PathBuf::from),
         })
     }
 }

@@ -99,6 +99,9 @@ fn summary(serving: &ServingNode, settings: &Settings, is_new_directory: bool) -
             "rotating: either of two secrets is accepted"
         }
         Some(_) => "peers authenticate with the secret",
+        None if settings.password_file().is_some() => {
+            "no secret: this machine only, with the same password"
+        }
         None => "no secret: this machine only",
     };
     let discovery = if config.discovery { "LAN discovery on" } else { "LAN discovery off" };
@@ -110,7 +113,9 @@ fn summary(serving: &ServingNode, settings: &Settings, is_new_directory: bool) -
     });
     let redis_cli =
         tls::redis_cli(settings.tls_cert_file.as_deref(), settings.tls_ca_cert_file.as_deref());
-    let password = settings.requirepass_file.as_ref().map(|file| quoted(&file.to_string_lossy()));
+    // Commands find the password file through the data directory, if there is one.
+    let password = settings.password_file().filter(|_| settings.data_directory().is_none());
+    let password = password.map(|file| quoted(&file.to_string_lossy()));
     let password = password.map(|file| format!(" --password-file {}", printable(&file)));
     // The flag with which other commands reach this node.
     let instance = settings.instance();
@@ -144,7 +149,7 @@ fn summary(serving: &ServingNode, settings: &Settings, is_new_directory: bool) -
 /// Describes who can use the Redis listener.
 fn redis_access(settings: &Settings, is_loopback: bool) -> &'static str {
     let is_unprotected = settings.protected_mode == Some(YesNo::No);
-    match (settings.requirepass_file.is_some(), is_loopback) {
+    match (settings.password_file().is_some(), is_loopback) {
         (true, _) => "password required",
         (false, true) => "no password: this machine only",
         (false, false) if is_unprotected && settings.tls_ca_cert_file.is_some() => {
@@ -158,11 +163,11 @@ fn redis_access(settings: &Settings, is_loopback: bool) -> &'static str {
 /// Describes who can use the HTTP listener.
 fn http_access(settings: &Settings, is_loopback: bool) -> &'static str {
     let is_unprotected = settings.protected_mode == Some(YesNo::No);
-    match (settings.requirepass_file.is_some(), is_loopback) {
-        _ if settings.http_auth == Some(HttpAuth::Always) => {
-            "status is open; backup and admin need the password, on this machine too"
+    match (settings.password_file().is_some(), is_loopback) {
+        (true, _) if settings.http_auth != Some(HttpAuth::Remote) => {
+            "status is open; backup and admin need the password"
         }
-        (true, true) => "this machine only, without the password; --http-auth always requires it",
+        (true, true) => "this machine only, WITHOUT THE PASSWORD, because of --http-auth remote",
         (false, true) => "this machine only",
         (true, false) => {
             "status is open; backup and admin need the password, except on this machine"
@@ -239,11 +244,13 @@ fn add_peer_advice(node: &Node, settings: &Settings) -> String {
     }
 }
 
-/// Formats the flags that another peer should repeat: the secret, the TLS files, the mode and the shared settings.
+/// Formats the flags that another peer should repeat: the secret, the password, the TLS files, the mode and the
+/// shared settings.
 fn shared_flags(settings: &Settings) -> String {
     let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let flags = [
         ("secret-file", path(&settings.secret_file)),
+        ("requirepass-file", settings.password_file().map(|it| it.display().to_string())),
         ("tls-cert-file", path(&settings.tls_cert_file)),
         ("tls-key-file", path(&settings.tls_key_file)),
         ("tls-ca-cert-file", path(&settings.tls_ca_cert_file)),

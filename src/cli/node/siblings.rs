@@ -22,6 +22,7 @@ use crate::cli::instance::Instance;
 use crate::cli::settings::{PeerAddress, Settings};
 use crate::cli::stored::{self, JoinFiles};
 use crate::embed::PEER_PORT;
+use crate::embed::password::PasswordRecord;
 use crate::protocol::model::id::NodeId;
 use crate::server::Node;
 use crate::server::admin::cluster_file::ClusterRecord;
@@ -150,6 +151,12 @@ pub(in crate::cli) fn running_addresses(settings: &Settings) -> Vec<SocketAddr> 
     running.map(|it| it.record.listen).collect()
 }
 
+/// The directories of the related instances, lowest first.
+pub(super) fn related_directories(settings: &Settings) -> Vec<PathBuf> {
+    let related = siblings(settings).into_iter().filter(|it| it.is_related);
+    related.map(|it| it.instance.directory(settings.first_directory())).collect()
+}
+
 /// Returns an instance's default peer address on this machine.
 pub(in crate::cli) fn default_address(instance: Instance) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, instance.default_port(PEER_PORT)).into()
@@ -198,7 +205,8 @@ pub(super) fn add_peers_and_shared_settings(settings: Settings) -> Settings {
     settings
 }
 
-/// Warns if a related instance runs without this node's secret, or has data but is stopped while this node is empty.
+/// Warns if a related instance runs without this node's secret or password, or has data but is stopped while this node
+/// is empty.
 fn warn_about_siblings(settings: &Settings) {
     let related = Vec::from_iter(siblings(settings).into_iter().filter(|it| it.is_related));
     let lacks_secret = |it: &&Sibling| it.is_running && it.record.secret_file.is_none();
@@ -207,6 +215,17 @@ fn warn_about_siblings(settings: &Settings) {
     {
         log::warn!(
             "instance {instance} runs without this node's secret: restart it, and it takes the secret"
+        );
+    }
+    let lacks_password = |it: &&Sibling| {
+        let record = PasswordRecord::read(&it.instance.directory(settings.first_directory()));
+        it.is_running && matches!(record, Ok(None))
+    };
+    for Sibling { instance, .. } in
+        related.iter().filter(lacks_password).filter(|_| settings.password_file().is_some())
+    {
+        log::warn!(
+            "instance {instance} runs without a password: restart it, and it takes this node's"
         );
     }
     let is_unused = settings.data_directory().is_none_or(|it| !stored::is_used(it));

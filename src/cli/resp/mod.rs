@@ -6,7 +6,7 @@
 pub(super) mod tls;
 
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,6 +73,10 @@ impl Transport {
             None => Box::new(socket.try_clone()?),
         };
         Ok(Self { socket, stream, parser: Parser::new() })
+    }
+
+    pub(super) fn peer_address(&self) -> io::Result<SocketAddr> {
+        self.socket.peer_addr()
     }
 
     /// `None` waits indefinitely.

@@ -242,7 +242,8 @@ pub struct Settings {
     #[serde(deserialize_with = "file::value")]
     pub(super) fanout: Option<Fanout>,
 
-    /// A file with the password for Redis clients and for remote HTTP backup and administration.
+    /// A file with the password for Redis clients, backups and administration, and for peers if there is no secret.
+    /// The data directory remembers the path; `none` removes the password.
     #[arg(long, value_name = "FILE", env = "QUORUMOR_REQUIREPASS_FILE", value_parser = parse::path())]
     #[serde(deserialize_with = "file::path")]
     pub(super) requirepass_file: Option<PathBuf>,
@@ -262,7 +263,7 @@ pub struct Settings {
     #[serde(deserialize_with = "file::path")]
     pub(super) tls_ca_cert_file: Option<PathBuf>,
 
-    /// Who must send the password for backups and administration over HTTP [default: remote].
+    /// Who must send the password for backups and administration over HTTP [default: always].
     #[arg(
         long,
         value_enum,
@@ -310,7 +311,7 @@ pub enum LookOnLan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum HttpAuth {
-    /// Other machines.
+    /// Only other machines, so every account on this one can read and change the data.
     Remote,
     /// This machine too.
     Always,
@@ -530,6 +531,11 @@ impl Settings {
             self.http.unwrap_or((Ipv4Addr::LOCALHOST, HTTP_PORT).into()),
             HTTP_PORT,
         )
+    }
+
+    /// The password file, unless there is none or the user has removed it.
+    pub(super) fn password_file(&self) -> Option<&Path> {
+        self.requirepass_file.as_deref().filter(|file| *file != Path::new("none"))
     }
 
     /// The data directory, unless the node runs in memory.

@@ -34,6 +34,8 @@ pub struct StartOptions {
     pub advertise: Option<(String, u16)>,
     /// A second cluster secret, for a rotation. Two nodes link if they share any secret.
     pub second_secret: Option<Secret>,
+    /// The key for the links if the node has no secret; `None`: the public one, which any account on the machine has.
+    pub(crate) password_key: Option<Secret>,
     /// Whether [link faults](crate::net::LinkFault) may be set at this node while it runs.
     pub allow_faults: bool,
     /// Holds the cluster at or below this wire level, so that an upgrade can still be rolled back.

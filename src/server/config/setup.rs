@@ -141,11 +141,15 @@ pub(crate) fn shard_config(
 }
 
 /// Returns the configuration of the node's links, which speak wire levels up to `level_max`.
-pub(crate) fn net_config(config: &NodeConfig, level_max: u8) -> NetConfig {
+pub(crate) fn net_config(
+    config: &NodeConfig,
+    password_key: Option<Secret>,
+    level_max: u8,
+) -> NetConfig {
     NetConfig {
         listen: config.listen,
         identity: config.identity.clone(),
-        secret: config.secret.clone().unwrap_or_else(Secret::public),
+        secret: config.secret.clone().or(password_key).unwrap_or_else(Secret::public),
         cluster: config.cluster.clone(),
         name: config.name.clone(),
         version: level_max,

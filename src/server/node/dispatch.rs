@@ -38,7 +38,7 @@ impl Parts {
                 parts.on_link_event(net, event);
             }
         };
-        let link_config = net_config(config, host.levels.max);
+        let link_config = net_config(config, options.password_key, host.levels.max);
         let second_secret = options.second_secret.as_ref();
         let policy = PeerPolicy {
             level_min: level,

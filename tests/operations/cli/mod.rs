@@ -247,8 +247,10 @@ fn every_command_can_send_the_password() {
     let right = file(&folder, "right", "pä:ss word\n", 0o600);
     let wrong = file(&folder, "wrong", "guess\n", 0o600);
     let backup = folder.path().join("backup").display().to_string();
-    let flags = ["--requirepass-file", &right, "--http-auth", "always"];
-    let node = NodeProcess::start_with("ada", &[], &flags);
+    let own = file(&folder, "own", "pä:ss word\n", 0o600);
+    let node = NodeProcess::start_with("ada", &[], &["--requirepass-file", &own]);
+    // Commands would find this file.
+    std::fs::remove_file(own).expect("a file of ours");
     // Larger than the socket buffers, so that a denied upload cannot finish.
     let mut client = node.client();
     client.ask(&["AUTH", "pä:ss word"]);

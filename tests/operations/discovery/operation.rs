@@ -99,7 +99,7 @@ fn a_rolling_secret_rotation_cuts_nobody_off() {
 }
 
 #[test]
-fn only_other_machines_need_the_password() {
+fn only_commands_on_the_nodes_machine_find_the_password() {
     let mut world = lan();
     ip(&world.namespace("ada"), "addr add 10.77.0.11/24 dev eth0");
     let password = world.folder.path().join("password");

@@ -1,0 +1,184 @@
+//! Reads password files, and remembers in the data directory which one a node uses (`password.blob`).
+//!
+//! A later start takes the file from that record, so leaving out a flag never drops the password. A record that cannot
+//! be read is an error for the same reason.
+//!
+//! Commands on the node's machine use the record too, to find the password. They learn the directory from whatever
+//! answers at the node's port, which may be another account's program. So the record has a *proof* for each listener: a
+//! hash of the directory's path, the listener's address and the password. Nobody can write one for a file that they
+//! cannot read, so a command never sends another private file, nor the password of another node.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use ring::hmac;
+use serde::{Deserialize, Serialize};
+
+use crate::api::http::is_own_address;
+use crate::api::resp::settings::Password;
+use crate::net::{IdentityError, Secret, read_private};
+use crate::storage::{self, Directory, lock_holder};
+use crate::{task, text};
+
+/// The name of `password.blob`, without its extension.
+const BLOB_NAME: &str = "password";
+
+/// How many leading bytes of a password file are used. Clients of 0.1.0 send only this prefix.
+const PASSWORD_BYTES_MAX: usize = 4096;
+
+/// The two forms of a password that a node accepts.
+#[derive(Clone)]
+pub(crate) struct PasswordForms {
+    /// The decoded text, as a user would type it.
+    pub(crate) decoded: Vec<u8>,
+    /// The bytes as stored, with any byte order mark. Clients set up for 0.1.0 send this form.
+    pub(crate) raw: Vec<u8>,
+}
+
+/// Why a password file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PasswordError {
+    #[error(transparent)]
+    File(#[from] IdentityError),
+    #[error("{} is empty: put the password into it", .0.display())]
+    Empty(PathBuf),
+}
+
+/// The contents of `password.blob`, as MessagePack with field names.
+#[derive(PartialEq, Default, Serialize, Deserialize)]
+pub(crate) struct PasswordRecord {
+    /// An absolute path, or `None` once the user has removed the password.
+    pub(crate) file: Option<PathBuf>,
+    proofs: Vec<Vec<u8>>,
+}
+
+impl PasswordForms {
+    /// Returns what the listeners check a client's password with.
+    pub(crate) fn verifier(&self) -> Password {
+        Password::new(&self.decoded).or(&self.raw)
+    }
+
+    /// Derives the key for the links of a node without a secret. That is slow, so it runs on another thread.
+    pub(crate) async fn link_key(self) -> Secret {
+        task::spawn_blocking(move || Secret::from_password(&self.decoded)).await
+    }
+}
+
+impl std::fmt::Debug for PasswordForms {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Password(..)")
+    }
+}
+
+impl PasswordRecord {
+    /// Describes a node in `data` that requires the `password` from `file` at its `listeners`.
+    pub(crate) fn new(
+        data: &Path,
+        file: &Path,
+        password: &[u8],
+        listeners: &[SocketAddr],
+    ) -> std::io::Result<Self> {
+        let data = std::path::absolute(data)?;
+        let proofs = listeners.iter().map(|address| proof(&data, *address, password)).collect();
+        Ok(Self { file: Some(std::path::absolute(file)?), proofs })
+    }
+
+    /// Reads the record of a data directory. Returns `None` if it has never had a password file.
+    pub(crate) fn read(data: &Path) -> Result<Option<Self>, String> {
+        // What is wrong with a directory that cannot be entered is reported when it is opened.
+        if !data.join(format!("{BLOB_NAME}.blob")).exists() {
+            return Ok(None);
+        }
+        let bytes = storage::read_blob(data, BLOB_NAME).map_err(|error| error.to_string())?;
+        bytes.map(|it| crate::msgpack::decode_named(&it).map_err(|why| why.to_string())).transpose()
+    }
+
+    /// Stores the record durably, unless the directory has it already.
+    pub(crate) fn write(&self, directory: &Directory) -> Result<(), String> {
+        if Self::read(directory.path()).is_ok_and(|it| it.as_ref() == Some(self)) {
+            return Ok(());
+        }
+        let bytes = rmp_serde::to_vec_named(self).map_err(|error| error.to_string())?;
+        directory.write_blob(BLOB_NAME, &bytes).map_err(|error| error.to_string())
+    }
+}
+
+/// Reads a password, without trailing white space, from a file that only its owner can access.
+pub(crate) fn read_password(path: &Path) -> Result<PasswordForms, PasswordError> {
+    let bytes = read_private(path)?;
+    // If the file is not text, its bytes are the password.
+    let text = text::decode(&bytes).ok();
+    let decoded = text.as_ref().map_or(bytes.as_slice(), String::as_bytes);
+    if decoded.trim_ascii_end().len() > PASSWORD_BYTES_MAX {
+        log::warn!("only the first {PASSWORD_BYTES_MAX} bytes of {path:?} are the password");
+    }
+    let [decoded, raw] = [decoded, bytes.as_slice()]
+        .map(|all| all.get(..PASSWORD_BYTES_MAX).unwrap_or(all).trim_ascii_end().to_vec());
+    if decoded.is_empty() {
+        Err(PasswordError::Empty(path.to_owned()))
+    } else {
+        Ok(PasswordForms { decoded, raw })
+    }
+}
+
+/// Returns the password of the node that runs in `data`, if that node listens at `address` and this account can read
+/// its files.
+pub(crate) fn find_password(data: &Path, address: SocketAddr) -> Option<PasswordForms> {
+    if !is_own_address(address.ip()) {
+        return None;
+    }
+    lock_holder(data)?;
+    let record = PasswordRecord::read(data).ok()??;
+    // Reading a pipe could block, or take another program's input.
+    let password = read_password(&record.file.filter(|it| it.is_file())?).ok()?;
+    let is_proven = |ip: IpAddr| {
+        record.proofs.contains(&proof(data, SocketAddr::new(ip, address.port()), &password.decoded))
+    };
+    let bound_ips = [address.ip(), Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+    bound_ips.into_iter().any(is_proven).then_some(password)
+}
+
+fn proof(data: &Path, listener: SocketAddr, password: &[u8]) -> Vec<u8> {
+    let message = format!("{listener} {}", data.display());
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, password), message.as_bytes()).as_ref().to_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn only_the_password_of_the_running_node_at_an_address_is_found() {
+        let folder = tempfile::tempdir().unwrap();
+        let [file, other_file] = ["password", "other"].map(|name| {
+            let path = folder.path().join(name);
+            crate::system::create_secret(&path).unwrap().write_all(name.as_bytes()).unwrap();
+            path
+        });
+        let [directory, copy] =
+            ["data", "copy"].map(|name| Directory::open(folder.path().join(name)).unwrap());
+        let data = directory.path().to_owned();
+        let address = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let listeners = ["127.0.0.1:1", "0.0.0.0:2"].map(address);
+        let record = PasswordRecord::new(&data, &file, b"password", &listeners).unwrap();
+        record.write(&directory).unwrap();
+        for own in ["127.0.0.1:1", "127.0.0.1:2"] {
+            assert_eq!(find_password(&data, address(own)).unwrap().decoded, b"password");
+        }
+        for other in ["127.0.0.1:3", "127.0.0.2:1", "192.0.2.1:2"] {
+            assert!(find_password(&data, address(other)).is_none(), "{other}");
+        }
+        record.write(&copy).unwrap();
+        assert!(find_password(copy.path(), listeners[0]).is_none(), "another directory");
+        let guessed = PasswordRecord::new(copy.path(), &other_file, b"guess", &listeners);
+        guessed.unwrap().write(&copy).unwrap();
+        assert!(
+            find_password(copy.path(), listeners[0]).is_none(),
+            "a file that the writer cannot read"
+        );
+        drop(directory);
+        assert!(find_password(&data, listeners[0]).is_none(), "a stopped node");
+    }
+}
