@@ -5,7 +5,7 @@
 //! to keep it so.
 //!
 //! - `store`: the data model and all reads and writes. Start here.
-//! - `text`, `picture`: input validation.
+//! - `text`, `picture`: input validation. `metadata`: removes a picture's location and the like.
 //! - `control`: faults and the consistency mode.
 //! - `steps`, `lessons`: the guided steps, which are scripted demonstrations. `script`: runs a step. `guide`: its
 //!   report and prompts.
@@ -17,6 +17,7 @@ pub(crate) mod http;
 mod lessons;
 pub(crate) mod listener;
 mod live;
+mod metadata;
 pub(crate) mod picture;
 pub(crate) mod routes;
 mod script;

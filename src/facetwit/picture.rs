@@ -1,12 +1,8 @@
-//! Checks an uploaded picture by its content, without decoding the pixels.
-//!
-//! Pictures are stored unchanged. The browser applies the EXIF orientation, and data after the end of the image (motion
-//! photos, gain maps) is kept.
-//!
-//! To detect a truncated file, each format has a function that returns the offset at which the image ends, or `None` if
-//! its structure is invalid.
+//! Checks an uploaded picture by its content, without decoding the pixels, and removes its metadata.
 
 use imagesize::ImageType;
+
+use super::metadata;
 
 /// The largest picture. With its note, it must fit the 16 MiB that a strong-mode request may have.
 pub(crate) const BYTES_MAX: usize = 15 << 20;
@@ -38,26 +34,34 @@ pub(crate) enum PictureError {
     Unknown,
 }
 
-/// Returns the media type of an acceptable picture.
-pub(crate) fn check(bytes: &[u8]) -> Result<&'static str, PictureError> {
+/// A picture that may be stored and shown.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Picture {
+    pub(crate) media_type: &'static str,
+    pub(crate) bytes: Vec<u8>,
+}
+
+/// Returns an acceptable picture without its metadata.
+pub(crate) fn accept(bytes: &[u8]) -> Result<Picture, PictureError> {
     if bytes.len() > BYTES_MAX {
         return Err(PictureError::TooManyBytes);
     }
-    let (media_type, end) = match imagesize::image_type(bytes) {
-        Ok(ImageType::Png) => ("image/png", png_end(bytes)),
-        Ok(ImageType::Jpeg) => ("image/jpeg", jpeg_end(bytes)),
-        Ok(ImageType::Webp) => ("image/webp", webp_end(bytes)),
+    let (media_type, stripped) = match imagesize::image_type(bytes) {
+        Ok(ImageType::Png) => ("image/png", metadata::strip_png(bytes)),
+        Ok(ImageType::Jpeg) => ("image/jpeg", metadata::strip_jpeg(bytes)),
+        Ok(ImageType::Webp) => ("image/webp", metadata::strip_webp(bytes)),
         _ => return Err(unsupported(bytes)),
     };
-    let size = imagesize::blob_size(bytes).map_err(|_| PictureError::Damaged)?;
+    let bytes = stripped.ok_or(PictureError::Damaged)?;
+    let size = imagesize::blob_size(&bytes).map_err(|_| PictureError::Damaged)?;
     let pixels = size.width.saturating_mul(size.height);
-    if pixels == 0 || end.is_none_or(|end| end > bytes.len()) {
+    if pixels == 0 {
         return Err(PictureError::Damaged);
     }
     if pixels > MEGAPIXELS_MAX * 1_000_000 {
         return Err(PictureError::TooManyPixels(size.width, size.height));
     }
-    Ok(media_type)
+    Ok(Picture { media_type, bytes })
 }
 
 /// Recognizes common unsupported formats, to give specific advice.
@@ -71,48 +75,4 @@ fn unsupported(bytes: &[u8]) -> PictureError {
             _ => PictureError::Unknown,
         },
     }
-}
-
-/// Follows the chunks from `IHDR` past the pixel data to `IEND`.
-fn png_end(bytes: &[u8]) -> Option<usize> {
-    const SIGNATURE_BYTES: usize = 8;
-    // A chunk has a length, a type and a checksum of 4 bytes each.
-    const CHUNK_OVERHEAD_BYTES: usize = 12;
-    if !bytes.starts_with(b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR") {
-        return None;
-    }
-    let (mut offset, mut has_pixels) = (SIGNATURE_BYTES, false);
-    loop {
-        let (length, rest) = bytes.get(offset..)?.split_first_chunk()?;
-        offset =
-            (offset + CHUNK_OVERHEAD_BYTES).checked_add(u32::from_be_bytes(*length) as usize)?;
-        match rest.get(..4)? {
-            b"IDAT" => has_pixels = true,
-            b"IEND" => return has_pixels.then_some(offset),
-            _ => {}
-        }
-    }
-}
-
-/// Finds the end marker after the first scan. The segments before the scan are skipped by their lengths, because an
-/// EXIF thumbnail in them has an end marker too.
-fn jpeg_end(bytes: &[u8]) -> Option<usize> {
-    const START_OF_SCAN: u8 = 0xDA;
-    const END_OF_IMAGE: &[u8] = b"\xFF\xD9";
-    const MARKER_BYTES: usize = 2;
-    let mut offset = MARKER_BYTES;
-    loop {
-        let &[0xFF, marker, high, low] = bytes.get(offset..)?.first_chunk()? else { return None };
-        offset += MARKER_BYTES + usize::from(u16::from_be_bytes([high, low]));
-        if marker == START_OF_SCAN {
-            return Some(
-                offset + memchr::memmem::find(bytes.get(offset..)?, END_OF_IMAGE)? + MARKER_BYTES,
-            );
-        }
-    }
-}
-
-/// The RIFF header is a tag of 4 bytes, and then 4 bytes with the length of everything after these 8.
-fn webp_end(bytes: &[u8]) -> Option<usize> {
-    (u32::from_le_bytes(*bytes.get(4..)?.first_chunk()?) as usize).checked_add(8)
 }

@@ -27,7 +27,7 @@ use serde_json::json;
 
 use super::http::{self, Response, full, message};
 use super::listener::Permit;
-use super::picture::PictureError;
+use super::picture::{Picture, PictureError};
 use super::{App, Error, control, live, picture, script, steps, store};
 
 /// The largest command without its picture.
@@ -228,9 +228,9 @@ async fn download(
     let _permit = app.downloads.acquire().await;
     let read = store::read_picture(&app.cluster, peer, profile).await?;
     let Some((_, bytes)) = read.filter(|(post, _)| post.picture == hash) else { return Ok(None) };
-    // Other clients of the store can write anything, so check the content again and take the media type from it.
-    let mut response =
-        full(picture::check(&bytes)?, Bytes::from_owner(Download { bytes, _permit }));
+    // Other clients of the store can write anything, so treat the content like an upload, and take the media type from it.
+    let Picture { media_type, bytes } = picture::accept(&bytes)?;
+    let mut response = full(media_type, Bytes::from_owner(Download { bytes, _permit }));
     let cache_for_a_day = HeaderValue::from_static("private, max-age=86400, immutable");
     response.headers_mut().insert(header::CACHE_CONTROL, cache_for_a_day);
     Ok(Some(response))

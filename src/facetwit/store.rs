@@ -59,7 +59,7 @@ pub(crate) async fn post(
     picture: &[u8],
 ) -> Result<Stamp, Error> {
     text::check_message("note", note).map_err(Error::Invalid)?;
-    picture::check(picture)?;
+    let picture = &picture::accept(picture)?.bytes[..];
     let hash = HEXLOWER.encode(digest(&SHA256, picture).as_ref());
     let line = to_json(&Post { note: note.to_owned(), picture: hash });
     set(cluster, replica, &profile_key("post", profile)?, &[&line, picture].join(&b'\n')).await

@@ -16,7 +16,6 @@ use quorumor::protocol::operation::Mode;
 use quorumor::server::{Cluster, LinkFault, LocalOptions};
 
 const SEA: &[u8] = include_bytes!("../../src/facetwit/assets/sea.png");
-const CITY: &[u8] = include_bytes!("../../src/facetwit/assets/city.png");
 
 /// Progressive, with an EXIF orientation and an embedded thumbnail that has its own end marker.
 const JPEG: &[u8] = include_bytes!("../browser/facetwit/rotated.jpg");
@@ -45,6 +44,91 @@ fn padded(picture: &[u8], length: usize) -> Vec<u8> {
     bytes
 }
 
+/// [`JPEG`] with further coded pixels, which stay when its metadata is removed.
+fn enlarged(length: usize, fill: u8) -> Vec<u8> {
+    let mut bytes = picture::accept(JPEG).expect("a picture").bytes;
+    let end_of_image = bytes.split_off(bytes.len() - 2);
+    bytes.resize(length - 2, fill);
+    [bytes, end_of_image].concat()
+}
+
+fn media_type_of(bytes: &[u8]) -> Result<&'static str, PictureError> {
+    picture::accept(bytes).map(|it| it.media_type)
+}
+
+/// Little-endian EXIF data with the orientation 6, and a GPS directory that names a place.
+const EXIF: &[u8] = b"II*\0\x08\0\0\0\x02\0\
+    \x12\x01\x03\0\x01\0\0\0\x06\0\0\0\x25\x88\x04\0\x01\0\0\0\x26\0\0\0\0\0\0\0\
+    \x01\0\x1c\0\x07\0\x04\0\0\0HOME\0\0\0\0";
+
+/// The same with only the orientation, and big-endian.
+const UPRIGHT: &[u8] = b"MM\0*\0\0\0\x08\0\x01\x01\x12\0\x03\0\0\0\x01\0\x06\0\0\0\0\0\0";
+
+const XMP: &[u8] = b"<rdf:Description exif:GPSLatitude='HOME'/>.";
+
+/// Pictures with a location wherever their format allows one, each with what must remain of it.
+fn located_pictures() -> [(Vec<u8>, Vec<u8>); 3] {
+    let segment = |marker: u8, prefix: &[u8], data: &[u8]| {
+        let length = (2 + prefix.len() + data.len()) as u16;
+        [&[0xFF, marker], &length.to_be_bytes()[..], prefix, data].concat()
+    };
+    // The fixture's own EXIF segment lies between these two parts.
+    let (head, scans, end) = (&JPEG[..20], &JPEG[738..JPEG.len() - 2], &JPEG[JPEG.len() - 2..]);
+    let (exif, upright) = (segment(0xE1, b"Exif\0\0", EXIF), segment(0xE1, b"Exif\0\0", UPRIGHT));
+    let xmp = segment(0xE1, b"http://ns.adobe.com/xap/1.0/\0", XMP);
+    let (iptc, comment) = (segment(0xED, b"Photoshop 3.0\0", b"HOME"), segment(0xFE, b"", b"HOME"));
+    let jpeg = [head, &exif, &xmp, &iptc, scans, &comment, end, b"a video of HOME"].concat();
+    let clean_jpeg = [head, &upright, scans, end].concat();
+
+    let chunk = |kind: &[u8], data: &[u8]| {
+        let checksum = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC).checksum(&[kind, data].concat());
+        [&(data.len() as u32).to_be_bytes(), kind, data, &checksum.to_be_bytes()].concat()
+    };
+    let (head, pixels) = SEA.split_at(33);
+    let text = [chunk(b"iTXt", XMP), chunk(b"tEXt", b"Comment\0HOME")].concat();
+    let png = [head, &chunk(b"eXIf", EXIF), &text, pixels, b"HOME"].concat();
+    let clean_png = [head, &chunk(b"eXIf", UPRIGHT), pixels].concat();
+
+    let chunk = |kind: &[u8], data: &[u8]| {
+        [kind, &(data.len() as u32).to_le_bytes(), data, &[0][..data.len() % 2]].concat()
+    };
+    let webp = |flags: u8, metadata: &[u8]| {
+        let header = chunk(b"VP8X", &[flags, 0, 0, 0, 63, 0, 0, 39, 0, 0]);
+        chunk(b"RIFF", &[b"WEBP", &header[..], &WEBP[12..], metadata].concat())
+    };
+    let located_webp = webp(0x0C, &[chunk(b"XMP ", XMP), chunk(b"EXIF", EXIF)].concat());
+    [(jpeg, clean_jpeg), (png, clean_png), (located_webp, webp(0x08, &chunk(b"EXIF", UPRIGHT)))]
+}
+
+#[test]
+fn a_post_keeps_only_the_pixels_and_the_orientation() {
+    block_on(async {
+        let (cluster, ids) = start().await;
+        for (located, clean) in located_pictures() {
+            store::post(&cluster, ids[0], "p", "note", &located).await.unwrap();
+            let (_, stored) = store::read_picture(&cluster, ids[0], "p").await.unwrap().unwrap();
+            assert_eq!(stored.escape_ascii().to_string(), clean.escape_ascii().to_string());
+        }
+        cluster.close().await;
+    });
+}
+
+/// A download treats the stored picture like an upload, so whatever was accepted must pass again unchanged.
+#[test]
+fn a_damaged_picture_is_refused_or_stays_acceptable() {
+    for (located, _) in located_pictures() {
+        for at in 0..located.len() {
+            for byte in [0, 1, 0xFF] {
+                let mut damaged = located.clone();
+                damaged[at] = byte;
+                if let Ok(accepted) = picture::accept(&damaged) {
+                    assert_eq!(picture::accept(&accepted.bytes), Ok(accepted), "{byte} at {at}");
+                }
+            }
+        }
+    }
+}
+
 #[test]
 fn a_note_has_at_most_144_characters_whatever_their_size() {
     for character in ["a", "語", "e\u{301}", "🇳🇴", "👩🏽‍❤️‍💋‍👨🏿"] {
@@ -68,13 +152,13 @@ fn empty_text_control_characters_and_endless_marks_are_refused() {
 #[test]
 fn whole_pictures_pass_and_every_truncation_is_refused() {
     for (bytes, media_type) in [(SEA, "image/png"), (JPEG, "image/jpeg"), (WEBP, "image/webp")] {
-        assert_eq!(picture::check(bytes), Ok(media_type));
-        assert_eq!(picture::check(&padded(bytes, picture::BYTES_MAX)), Ok(media_type));
+        assert_eq!(media_type_of(bytes), Ok(media_type));
+        assert_eq!(media_type_of(&padded(bytes, picture::BYTES_MAX)), Ok(media_type));
         let too_long = padded(bytes, picture::BYTES_MAX + 1);
-        assert_eq!(picture::check(&too_long), Err(PictureError::TooManyBytes));
+        assert_eq!(media_type_of(&too_long), Err(PictureError::TooManyBytes));
         for length in 0..bytes.len() {
             let expected = if length < 12 { PictureError::Unknown } else { PictureError::Damaged };
-            assert_eq!(picture::check(&bytes[..length]), Err(expected), "{media_type}, {length}");
+            assert_eq!(media_type_of(&bytes[..length]), Err(expected), "{media_type}, {length}");
         }
     }
 }
@@ -82,7 +166,7 @@ fn whole_pictures_pass_and_every_truncation_is_refused() {
 #[test]
 fn pixels_are_bounded() {
     let sized = |width: u32, height: u32| {
-        picture::check(
+        media_type_of(
             &[&SEA[..16], &width.to_be_bytes(), &height.to_be_bytes(), &SEA[24..]].concat(),
         )
     };
@@ -100,7 +184,7 @@ fn other_formats_are_named() {
         (b"GIF89a\x01\0\x01\0\0\0\0;", PictureError::Gif),
         (b"%PDF-1.7 and so on", PictureError::Unknown),
     ] {
-        assert_eq!(picture::check(bytes), Err(expected));
+        assert_eq!(media_type_of(bytes), Err(expected));
     }
 }
 
@@ -113,7 +197,7 @@ fn concurrent_posts_never_mix_picture_and_note() {
         for other in &ids[1..] {
             cluster.set_link(ids[0], *other, cut).await.unwrap();
         }
-        let (sea, city) = (padded(SEA, 3 << 20), padded(CITY, 1 << 20));
+        let (sea, city) = (enlarged(3 << 20, 1), enlarged(1 << 20, 2));
         let first = store::post(&cluster, ids[0], "p", "sea", &sea).await.unwrap();
         let second = store::post(&cluster, ids[1], "p", "city", &city).await.unwrap();
         let note_at = async |id| {
@@ -144,7 +228,7 @@ fn the_largest_post_fits_strong_mode() {
         options.consistency = Mode::Strong;
         let cluster = Cluster::start_local(options).await.unwrap();
         let id = cluster.peers()[0].id;
-        let (note, picture) = ("👩🏽‍❤️‍💋‍👨🏿".repeat(144), padded(JPEG, picture::BYTES_MAX));
+        let (note, picture) = ("👩🏽‍❤️‍💋‍👨🏿".repeat(144), enlarged(picture::BYTES_MAX, 1));
         store::post(&cluster, id, "p", &note, &picture).await.unwrap();
         assert_eq!(store::read(&cluster, id, "p").await.unwrap().post.unwrap().note, note);
         assert!(store::read_picture(&cluster, id, "p").await.unwrap().unwrap().1 == picture);
