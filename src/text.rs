@@ -80,6 +80,7 @@ pub(crate) fn escape_invalid_utf8(bytes: &[u8]) -> String {
 
 /// Returns the first `bytes_max` bytes of a key or value in quotes, escaped for a terminal. Appends `...` if there are
 /// more.
+#[cfg(feature = "cli")]
 pub(crate) fn quoted_start(bytes: &[u8], bytes_max: usize) -> String {
     let start = bytes.get(..bytes_max).unwrap_or(bytes);
     let escaped = start.utf8_chunks().map(|chunk| {

@@ -11,7 +11,7 @@ use crate::harness::Setup;
 
 everywhere!(
     a_lost_value_is_listed_until_it_is_cleared,
-    a_hidden_write_is_logged,
+    a_hidden_write_is_logged_without_its_key,
     a_removed_member_goes_with_its_ttl
 );
 
@@ -41,15 +41,17 @@ fn conflict(setup: Setup, lost: &[&[&str]], won: &[&[&str]]) -> Fleet {
     fleet
 }
 
-fn a_hidden_write_is_logged(setup: Setup) {
+fn a_hidden_write_is_logged_without_its_key(setup: Setup) {
     let fleet = conflict(
         setup,
-        &[&["SET", "n", "text"]],
-        &[&["SET", "{n}busy", "1"], &["INCRBY", "n", "5"]],
+        &[&["SET", "TOKEN", "TOKEN's value"]],
+        &[&["SET", "{TOKEN}busy", "1"], &["INCRBY", "TOKEN", "5"]],
     );
     eventually("a warning", || {
-        fleet.nodes.iter().find(|it| it.output().contains(r#"n2's write to "n" lost"#))
+        fleet.nodes.iter().find(|it| it.output().contains("lost to a concurrent write"))
     });
+    let logs = String::from_iter(fleet.nodes.iter().map(NodeProcess::output));
+    assert!(logs.contains("n2's write lost") && !logs.contains("TOKEN"), "{logs}");
 }
 
 fn a_removed_member_goes_with_its_ttl(setup: Setup) {

@@ -18,14 +18,13 @@ use crate::msgpack;
 use crate::net::tick;
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::conflict::{BYTES_MAX, Record, TRUNCATED_BYTES};
-use crate::protocol::model::database::Database;
 use crate::protocol::model::time::WallTime;
 use crate::server::host::{Host, wall};
 use crate::server::replica::list::Replicas;
 use crate::server::rpc::member::{RecordsPage, RecordsQuery, Version};
 use crate::storage::{Directory, StorageError};
 use crate::task;
-use crate::text::{printable, quoted_start};
+use crate::text::printable;
 
 const BLOB: &str = "conflicts";
 
@@ -252,8 +251,8 @@ pub(crate) async fn save_periodically(file: Weak<ConflictFile>) {
             (conflicts.is_changed, (now >= next_report_at).then(|| conflicts.unreported.take()))
         };
         match unreported {
-            Some(Some((count, key, writer))) => {
-                log::warn!("{}", log_line(writer.as_deref().unwrap_or("a member"), count, &key));
+            Some(Some((count, writer))) => {
+                log::warn!("{}", log_line(writer.as_deref().unwrap_or("a member"), count));
                 next_report_at = now + report_pause;
                 report_pause = REPORT_PAUSE_MAX.min(2 * report_pause);
             }
@@ -268,14 +267,12 @@ pub(crate) async fn save_periodically(file: Weak<ConflictFile>) {
     }
 }
 
-/// Formats the log line for writes that have lost. It omits the values, since reading those needs a password.
-fn log_line(writer: &str, count: u64, key: &Key) -> String {
-    const KEY_BYTES_MAX: usize = 60;
-    let (_, name) = Database::split(key);
-    let (node, key) = (printable(writer), quoted_start(name, KEY_BYTES_MAX));
+/// Formats the log line for writes that have lost. It omits their keys and values, which may be secrets.
+fn log_line(writer: &str, count: u64) -> String {
+    let node = printable(writer);
     let what = match count {
-        1 => format!("{node}'s write to {key} lost to a concurrent write"),
-        _ => format!("{count} writes lost to concurrent writes, most recently {node}'s to {key}"),
+        1 => format!("{node}'s write lost to a concurrent write"),
+        _ => format!("{count} writes lost to concurrent writes, most recently {node}'s"),
     };
-    format!("{what}: `quorumor conflicts` shows the values")
+    format!("{what}: `quorumor conflicts` shows the keys and values")
 }

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use super::{Host, wall};
-use crate::protocol::model::cell::Key;
 use crate::protocol::model::conflict::{ConflictRecords, Record};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::time::WallTime;
@@ -31,8 +30,8 @@ pub(crate) struct Conflicts {
     pending_bytes: usize,
     /// Whether the records differ from their file.
     pub(crate) is_changed: bool,
-    /// What the next log line must report: the number of lost writes, and the key and writer of the latest.
-    pub(crate) unreported: Option<(u64, Key, Option<String>)>,
+    /// What the next log line must report: the number of lost writes, and the writer of the latest.
+    pub(crate) unreported: Option<(u64, Option<String>)>,
 }
 
 impl Conflicts {
@@ -66,7 +65,7 @@ impl Conflicts {
         if must_log {
             let count = self.unreported.as_ref().map_or(0, |(count, ..)| *count);
             let writer = self.writers.get(&record.loser.stamp.origin).cloned().flatten();
-            self.unreported = Some((count + 1, record.key.clone(), writer));
+            self.unreported = Some((count + 1, writer));
         }
         self.records.add(record, memory_limit);
         self.is_changed = true;

@@ -29,8 +29,8 @@ const SLICE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - (128 << 10);
 /// A request to a replica. If the request or its answer is lost, the caller times out.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Requests the replica's version vector and state. With `reads_first`, a replica in strong mode first tries a
-    /// quorum read, which makes it apply all committed slots.
+    /// Requests the replica's version vector and state. With `reads_first`, a replica in strong mode counts as
+    /// serving only after a quorum read, which makes it apply all committed slots.
     Describe { reads_first: bool },
     /// Requests the cells from a cursor on. Fails if the store's id has changed since it was described.
     Slice(StoreId, Cursor),
@@ -98,17 +98,21 @@ impl StoreId {
 impl Slice {
     /// Encodes cells. Fails if they do not fit a frame.
     pub(crate) fn of(cells: Vec<BackedUp>, next: Option<Cursor>) -> Result<Self, String> {
-        // A slice ends with the key that fills it, so only the last key can make it too large. Keep that key for the
-        // error.
+        // A slice ends with the key that fills it, so only the last key can make it too large.
         let last_key = cells.last().map(|BackedUp(kept)| kept.cell.key.clone());
         let cell_count = cells.len() as u64;
         let mut append = Append::default();
         restore::record(cells, &mut append);
         match last_key.filter(|_| append.records.len() > SLICE_BYTES_MAX) {
-            Some(key) => Err(format!(
-                "{key} takes more than the {} MiB that a backup allows for one key: split or delete it",
-                SLICE_BYTES_MAX >> 20
-            )),
+            // The error ends in a node's log, which must not name a key.
+            Some(key) => {
+                log::debug!("{key} is too large for a backup");
+                Err(format!(
+                    "a key takes more than the {} MiB that a backup allows for one: find it with \
+                     `redis-cli --memkeys`, and split or delete it",
+                    SLICE_BYTES_MAX >> 20
+                ))
+            }
             None => Ok(Self { records: append.records.into(), cells: cell_count, next }),
         }
     }

@@ -214,7 +214,7 @@ impl Reader {
                 "Install, run, test" => assert!(printed.ends_with("\nhello"), "{printed}"),
                 ALONE => {
                     assert!(printed.contains("lost"), "{printed}");
-                    self.await_output("dev", r#"dev2's write to "colour" lost"#);
+                    self.await_output("dev", "dev2's write lost");
                 }
                 "Three terminals on one machine" => {
                     // The text names the flag that switches back.
