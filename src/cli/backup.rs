@@ -3,7 +3,9 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use async_std::future::timeout;
 use clap::Args;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -11,7 +13,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 use super::Exit;
-use super::client::{FetchError, HttpAddress, HttpArgs, open_stream};
+use super::client::{FetchError, HttpAddress, HttpArgs, send_request};
 use super::exit::{json_text, print};
 use super::key_count::KeyCount;
 use super::settings::parse;
@@ -20,11 +22,15 @@ use crate::storage::{BackupError, BackupPart, BackupReader, BackupSummary};
 use crate::system;
 use crate::text::{counted, printable};
 
+/// How long the node may take to begin. It first catches up with its peers, and gives up well within this time.
+const BEGIN_TIME_MAX: Duration = Duration::from_secs(60);
+
 /// Writes a backup of a running node to a file.
 ///
 /// The node keeps serving. The file is verified, created atomically and readable only by its owner.
-/// In a partitioned cluster it has all shards, whichever node is asked. A node that knows that its
-/// copy is partial refuses, and one that may be stale warns.
+/// In a partitioned cluster it has all shards, whichever node is asked. A node that has only part of
+/// the data, or no quorum in strong mode, refuses (exit code 7). If a member is down in eventual
+/// mode, the file is written without the writes that only that member holds (exit code 5).
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     #[command(flatten)]
@@ -58,6 +64,15 @@ struct Summary {
     file: String,
     cells: u64,
     bytes: u64,
+}
+
+/// A backup that was verified and stored.
+struct Downloaded {
+    summary: BackupSummary,
+    /// `None` if this release cannot decode a newer node's records; the backup is still valid.
+    key_count: Option<KeyCount>,
+    /// Why it may lack data.
+    warning: Option<String>,
 }
 
 /// Why a backup failed.
@@ -119,7 +134,7 @@ pub async fn run(mut args: BackupArgs) -> Exit {
             "{shown_path} already exists: name another file, or use --overwrite"
         ));
     }
-    let (summary, key_count) = match download(&args).await {
+    let Downloaded { summary, key_count, warning } = match download(&args).await {
         Ok(fetched) => fetched,
         Err(BackupFailure::Fetch(error)) => return error.report(&args.peer.http),
         Err(error) => return Exit::Failed.because(error),
@@ -131,18 +146,28 @@ pub async fn run(mut args: BackupArgs) -> Exit {
     } else {
         format!("backed up {keys}, {bytes} bytes, into {shown_path}\n")
     };
-    if path == Path::new("-") {
+    let printed = if path == Path::new("-") {
         eprint!("{text}");
-        return Exit::Ok;
+        Exit::Ok
+    } else {
+        print(&text)
+    };
+    match warning {
+        Some(warning) if !args.local => Exit::NotConverged.because(printable(&warning)),
+        // `--local` asks for no more than the node holds.
+        warning => {
+            print_warning(warning);
+            printed
+        }
     }
-    print(&text)
 }
 
-/// Downloads, verifies and stores the backup. The key count is `None` if this release cannot decode a newer node's
-/// records; the backup is still valid.
-async fn download(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>), BackupFailure> {
+/// Downloads, verifies and stores the backup.
+async fn download(args: &BackupArgs) -> Result<Downloaded, BackupFailure> {
     let route = if args.local { "/backup?local" } else { "/backup" };
-    let (_connection, mut body) = open_stream(&args.peer.http, Method::GET, route).await?;
+    let request = timeout(BEGIN_TIME_MAX, send_request(&args.peer.http, Method::GET, route, None));
+    let (_connection, response) = request.await.unwrap_or(Err(FetchError::TimedOut))?;
+    let mut body = response.into_body();
     let mut target = Target::open(&args.file)?;
     let bar = bytes_bar(None);
     let mut reader = BackupReader::new();
@@ -166,8 +191,8 @@ async fn download(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>)
     reader.finish()?;
     target.finish()?;
     bar.finish_and_clear();
-    print_warning(warning);
-    Ok((summary.ok_or(BackupError::Truncated { bytes: reader.bytes() })?, key_count))
+    let summary = summary.ok_or(BackupError::Truncated { bytes: reader.bytes() })?;
+    Ok(Downloaded { summary, key_count, warning })
 }
 
 impl Target {

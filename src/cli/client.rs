@@ -435,7 +435,7 @@ pub(super) async fn open_stream(
 }
 
 /// Sends one request. On status 200, returns the response together with the connection that streams its body.
-async fn send_request(
+pub(super) async fn send_request(
     endpoint: &Endpoint,
     method: Method,
     path: &str,

@@ -125,22 +125,71 @@ fn backup_and_restore_count_keys_of_every_type() {
     );
 }
 
-everywhere!(a_node_that_may_be_stale_warns);
+everywhere!(
+    a_backup_that_may_lack_writes_does_not_succeed,
+    a_backup_has_the_writes_that_only_other_nodes_held
+);
 
-fn a_node_that_may_be_stale_warns(setup: Setup) {
-    let mut fleet = setup.start(3, &[]);
-    let back_up = |node: &NodeProcess| {
-        let file = node.folder().join("backup").display().to_string();
-        let finished = command(node, &["backup", &file, "--overwrite"]);
-        assert!(finished.status.success(), "{}", finished.stderr);
-        finished.stderr
-    };
-    eventually("no warning", || back_up(&fleet.nodes[0]).is_empty().then_some(()));
-    fleet.nodes[1..].iter_mut().for_each(NodeProcess::kill);
-    eventually("a warning that names the member", || {
-        let warning = back_up(&fleet.nodes[0]);
-        (warning.contains("may lack recent writes") && warning.contains("n1")).then_some(())
-    });
+/// `n2` is cut off while the others take a fifth of the keys.
+fn a_backup_that_may_lack_writes_does_not_succeed(setup: Setup) {
+    let fleet = setup.start(3, &["--allow-faults"]);
+    let (office, laptop) = (&fleet.nodes[0], &fleet.nodes[2]);
+    let file = laptop.folder().join("backup").display().to_string();
+    let back_up =
+        |node, flags: &[&str]| command(node, &[&["backup", &file, "--overwrite"], flags].concat());
+    load(office, 0..80);
+    let whole = back_up(laptop, &[]);
+    assert!(whole.status.success() && whole.stdout.contains(" 80 keys"), "{}", whole.stderr);
+    let good = fs::read(&file).unwrap();
+
+    assert!(command(office, &["link", "cut", "n2"]).status.success());
+    // The first attempt comes before the node has noticed the cut.
+    for _ in 0..2 {
+        let partial = back_up(laptop, &[]);
+        assert!(partial.stderr.contains("n1"), "{}", partial.stderr);
+        if setup.is_strong {
+            assert_eq!(partial.status.code(), Some(7), "{}", partial.stderr);
+            assert!(partial.stderr.contains("--local") && fs::read(&file).unwrap() == good);
+        } else {
+            assert_eq!(partial.status.code(), Some(5), "{}", partial.stderr);
+            assert!(partial.stdout.contains(" 80 keys"), "{}", partial.stdout);
+        }
+        eventually("a majority", || {
+            matches!(office.ask(&["DBSIZE"]), Reply::Integer(_)).then_some(())
+        });
+        load(office, 80..100);
+    }
+    let rescued = back_up(laptop, &["--local"]);
+    assert!(rescued.status.success() && rescued.stdout.contains(" 80 keys"), "{}", rescued.stderr);
+    assert!(rescued.stderr.contains("may lack recent writes"), "{}", rescued.stderr);
+
+    // Only in eventual mode can the minority have acknowledged writes of its own.
+    let majority = back_up(office, &[]);
+    assert_eq!(majority.status.code(), Some(if setup.is_strong { 0 } else { 5 }));
+    assert!(majority.stdout.contains(" 100 keys"), "{}", majority.stdout);
+}
+
+/// The last node has no vote, and the writes reach it late.
+fn a_backup_has_the_writes_that_only_other_nodes_held(setup: Setup) {
+    let fleet = setup.start(4, &["--allow-faults"]);
+    let far = &fleet.nodes[3];
+    let delayed = command(far, &["link", "set", "n3", "--latency=400ms"]);
+    assert!(delayed.status.success(), "{}", delayed.stderr);
+    load(&fleet.nodes[0], 0..100);
+    let saved = command(far, &["backup", &far.folder().join("backup").display().to_string()]);
+    assert!(saved.status.success(), "{}", saved.stderr);
+    assert!(saved.stdout.contains(" 100 keys"), "{}", saved.stdout);
+}
+
+#[test]
+fn a_failed_restore_names_the_key_only_to_its_client() {
+    let old = NodeProcess::start("old", &[]);
+    let new = NodeProcess::start_with("new", &[], &["--max-value=1MiB"]);
+    set(&old, "session:TOKEN", &"x".repeat(2 << 20));
+    let refused = command(&new, &["restore", &back_up(&old, "backup").display().to_string()]);
+    assert!(refused.stderr.contains("session:TOKEN"), "{}", refused.stderr);
+    eventually("the warning", || new.output().contains("not finished").then_some(()));
+    assert!(!new.output().contains("TOKEN"), "{}", new.output());
 }
 
 #[test]

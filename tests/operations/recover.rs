@@ -33,6 +33,13 @@ fn wait_for_warning(node: &NodeProcess, words: &str) {
     });
 }
 
+/// Backs up a node that has no quorum.
+fn rescue(node: &NodeProcess) -> String {
+    let file = node.folder().join("backup").display().to_string();
+    run(node, &["backup", "--local", &file]);
+    file
+}
+
 fn back_up(node: &NodeProcess) -> String {
     let file = node.folder().join("backup").display().to_string();
     run(node, &["backup", &file]);
@@ -287,7 +294,7 @@ fn assert_old_voters_stay_apart(new: &NodeProcess) {
         assert_eq!(node.output().matches("To rejoin").count(), 1, "{}", node.output());
         assert!(node.output().lines().count() < 60, "{}", node.output());
     }
-    assert_fixture_data(&start_on(restored(back_up(&old[0].0)), None).0);
+    assert_fixture_data(&start_on(restored(rescue(&old[0].0)), None).0);
 }
 
 #[test]
@@ -326,7 +333,7 @@ fn a_survivor_without_a_disk_recovers_once_the_quorum_is_lost() {
 
 #[test]
 fn a_directory_restored_from_a_survivor_is_a_new_generation() {
-    let data = restored(back_up(&start_on(unpacked("0.1.0/strong-0"), None).0));
+    let data = restored(rescue(&start_on(unpacked("0.1.0/strong-0"), None).0));
     assert_old_voters_stay_apart(&start_on(data, None).0);
 }
 

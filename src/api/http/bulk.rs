@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use super::response::{Body, json, text, with_content_type};
 use super::shared::{Caller, HttpPermit, Lease};
-use crate::server::admin::backup::BeginBackupError;
+use crate::server::admin::backup::{BeginBackupError, catch_up};
 use crate::server::admin::orphans::{self, apply::Apply};
 use crate::server::{Node, OrphanStatus, RestoreError, Restored};
 
@@ -70,16 +70,13 @@ impl HttpBody for StreamingBody {
 
 /// Streams a backup of all shards. With `?local`, it covers only this node's replicas, even if they are damaged or
 /// stale. Aborts the connection if the backup cannot be completed.
-pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
+pub(super) async fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
     let only_own_replicas = query.is_some_and(|query| query.split('&').any(|part| part == "local"));
     let Some(permit) = caller.shared.download_permit() else { return too_many_downloads() };
-    match node.begin_backup(only_own_replicas) {
+    // Once the body has begun, the status code cannot change. So whatever can refuse the backup comes first.
+    let prepared = if only_own_replicas { Ok(()) } else { catch_up::prepare(node.admin()).await };
+    match prepared.and_then(|()| node.begin_backup(only_own_replicas)) {
         Ok(backup) => {
-            // Once the body has begun, the status code cannot change. So check now whether a shard is known to be
-            // unreadable.
-            if let Err(error) = backup.check_shards() {
-                return text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"));
-            }
             let chunks = stream::unfold(backup, |mut backup| async move {
                 let chunk = backup.next_piece().await.map_err(io::Error::other).transpose()?;
                 Some((chunk, backup))
@@ -88,8 +85,8 @@ pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Respo
         }
         Err(error) => {
             let status = match error {
-                BeginBackupError::Partial(_) => StatusCode::SERVICE_UNAVAILABLE,
                 BeginBackupError::Random(_) => StatusCode::INTERNAL_SERVER_ERROR,
+                _ => StatusCode::SERVICE_UNAVAILABLE,
             };
             text(status, format!("{error}\n"))
         }
@@ -184,7 +181,8 @@ pub(super) async fn restore(node: &Node, caller: &Caller, mut body: Incoming) ->
             json(StatusCode::OK, &counts)
         }
         Err((status, error)) => {
-            log::warn!("a restore was not finished: {error}; {counts:?}");
+            // The error may name a key.
+            log::warn!("a restore was not finished, and its client has the reason: {counts:?}");
             let drain = async { while let Some(Ok(_)) = body.frame().await {} };
             // A client that keeps sending past the timeout does not get the response.
             let _ = timeout(DRAIN_TIME_MAX, drain).await;

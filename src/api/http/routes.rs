@@ -189,7 +189,7 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
             Ok(within) => agreement(node, within).await,
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
-        "/backup" => bulk::backup(node, caller, query),
+        "/backup" => bulk::backup(node, caller, query).await,
         "/restore" => bulk::restore(node, caller, request.into_body()).await,
         "/retire" => match query.and_then(|query| query.strip_prefix("node=")) {
             Some(name_or_id) => retire(node, name_or_id),

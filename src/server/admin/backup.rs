@@ -3,7 +3,7 @@
 //! A backup starts with the version vector. It then copies the store one *slice* (about 256 KiB of whole keys) at a
 //! time while writes continue, so a slow reader ties up the memory of only one slice. Each slice is encoded as one
 //! *piece* of the stream. The backup contains every write from before its start, or a newer version of the cell, and
-//! some of the writes made meanwhile.
+//! some of the writes made meanwhile. `catch_up` first waits for the writes that only other nodes hold.
 //!
 //! A backup can be restored in two ways. [`Restore`] writes into a running node, by the rules of
 //! [`crate::protocol::restore`]. [`make_directory`] creates a data directory that keeps the stamps and dots, under a
@@ -13,6 +13,7 @@
 //! a restore. Each replica answers the requests of those two in `transfer`. Such a backup has only user keys and no
 //! version vector, so it cannot become a data directory.
 
+pub(crate) mod catch_up;
 mod collect;
 pub(super) mod distribute;
 pub(crate) mod fitness;
@@ -55,6 +56,8 @@ const READ_BYTES: usize = 256 * 1024;
 
 /// The suffix of a data directory's name while it is being restored.
 const UNFINISHED_SUFFIX: &str = "restoring";
+
+const LOCAL_ADVICE: &str = "`quorumor backup --local` copies only what this node holds";
 
 /// A backup's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -263,7 +266,7 @@ impl BackupDecoder {
 /// Why a backup cannot be taken now.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupRefused {
-    /// The node knows that its copy is partial, for example during a resync.
+    /// The node's copy is partial, for example during a resync, or may be so because the node has no quorum.
     #[error("this node has only part of the data: back up another node, or try again later")]
     Filling,
     /// The system's random number generator failed.
@@ -277,14 +280,25 @@ pub(crate) enum BeginBackupError {
     #[error(transparent)]
     Partial(#[from] fitness::Partial),
     #[error(transparent)]
+    Shard(#[from] BackupAborted),
+    /// The node answers no reads. The text is its diagnosis.
+    #[error("a backup could lack acknowledged writes. {0} {LOCAL_ADVICE}")]
+    NotServing(String),
+    #[error(
+        "this node has not caught up with its peers in {:?}: back up another node, or try again. \
+         {LOCAL_ADVICE}",
+        catch_up::SEARCH_TIME
+    )]
+    Behind,
+    #[error(transparent)]
     Random(IdentityError),
 }
 
 impl From<BeginBackupError> for BackupRefused {
     fn from(error: BeginBackupError) -> Self {
         match error {
-            BeginBackupError::Partial(_) => Self::Filling,
             BeginBackupError::Random(error) => Self::Random(error),
+            _ => Self::Filling,
         }
     }
 }
@@ -315,6 +329,9 @@ impl Backup {
         let collector = layout.map(|_| Collector::new(Arc::clone(admin), only_own_replicas));
         let is_unpartitioned = collector.is_none();
         let warning = fitness::check(admin, is_unpartitioned, only_own_replicas)?;
+        if is_unpartitioned && !only_own_replicas {
+            fitness::check_not_blocked(admin)?;
+        }
         if let Some(warning) = &warning {
             log::warn!("{warning}");
         }
@@ -354,11 +371,6 @@ impl Backup {
     /// thread.
     pub fn next_bytes(&mut self) -> Option<Vec<u8>> {
         futures_lite::future::block_on(self.next_piece()).ok().flatten()
-    }
-
-    /// Fails if it is already clear that a shard cannot be read.
-    pub(crate) fn check_shards(&self) -> Result<(), BackupAborted> {
-        self.collector.as_ref().map_or(Ok(()), Collector::check)
     }
 
     /// Like [`Self::next_bytes`], without blocking and with the reason for an early end.

@@ -282,7 +282,7 @@ impl Node {
     /// Begins a backup of all data that this node stores. In a partitioned cluster, the backup has all shards.
     ///
     /// # Errors
-    /// When this node knows that its copy is partial, or the system gives no random numbers.
+    /// When this node knows that its copy is partial, when it has no quorum in strong mode, or when the system gives no random numbers.
     pub fn backup(&self) -> Result<Backup, BackupRefused> {
         let only_own_replicas = false;
         Ok(self.begin_backup(only_own_replicas)?)

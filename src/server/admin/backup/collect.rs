@@ -9,12 +9,14 @@
 //! a remote source is lost after its first slice, the backup fails. Another replica cannot continue from the cursor,
 //! because replicas order keys differently, and to start the shard again would leave two versions of a key in the file.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use super::{BackupAborted, reachable_nodes, serving_replicas, transfer};
+use super::catch_up::{CATCH_UP_TIME, POLL_INTERVAL, SEARCH_TIME, describe_all};
+use super::{BackupAborted, LOCAL_ADVICE, reachable_nodes, serving_replicas, transfer};
 use crate::protocol::cluster::table::Placement;
+use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Cursor;
@@ -24,19 +26,12 @@ use crate::server::replica::advice::display_name;
 use crate::server::rpc::transfer::{Described, Request, Response, Slice, StoreId};
 use crate::task;
 
-/// How long the backup looks for a shard's source before it fails.
-const SEARCH_TIME: Duration = Duration::from_secs(20);
-
-/// How long a search waits for one replica to get the other replicas' writes. After that it starts over with their
-/// current vectors, as a resync or a mode switch may have discarded some of the awaited writes.
-const CATCH_UP_TIME: Duration = Duration::from_secs(5);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
 /// Produces the slices of a backup, shard by shard.
 #[derive(Debug)]
 pub(super) struct Collector {
     admin: Arc<Admin>,
+    /// The nodes that were reachable when the backup began. Its warning does not name them, so it needs their writes.
+    reachable_at_start: BTreeSet<NodeId>,
     /// The shards that have not been started. Their sources are known in advance only with `--local`.
     unstarted_shards: VecDeque<(ShardId, Option<Source>)>,
     /// The shard in progress, with the cursor of its next slice.
@@ -63,7 +58,8 @@ impl Collector {
         } else {
             admin.host.effective_layout().ids().map(|shard| (shard, None)).collect()
         };
-        Self { admin, unstarted_shards, current_shard: None }
+        let reachable_at_start = admin.replicas.home.reachable_nodes();
+        Self { admin, reachable_at_start, unstarted_shards, current_shard: None }
     }
 
     pub(super) fn shards(&self) -> Vec<ShardId> {
@@ -84,7 +80,7 @@ impl Collector {
         } else {
             Err(BackupAborted(format!(
                 "a backup would be incomplete: no live replica serves shard {}. `quorumor shards` names \
-                 the nodes to start; `quorumor backup --local` copies only what this node holds",
+                 the nodes to start; {LOCAL_ADVICE}",
                 missing.join(", ")
             )))
         }
@@ -122,7 +118,9 @@ impl Collector {
                     Ok(slice) => return Ok((source, slice)),
                     Err(why) => why,
                 },
-                None => "no live replica is up to date; see `quorumor shards`".to_owned(),
+                None => {
+                    "no live replica is known to be up to date; see `quorumor shards`".to_owned()
+                }
             };
             if Instant::now() >= deadline {
                 return Err(error);
@@ -141,6 +139,9 @@ impl Collector {
         let deadline = Instant::now() + CATCH_UP_TIME;
         let mut does_quorum_read = true;
         let mut replicas = self.describe_replicas(shard, does_quorum_read).await;
+        if !self.covers_acknowledged_writes(shard, &replicas) {
+            return None;
+        }
         // One quorum read is enough. The polls below only wait for a replica to catch up.
         does_quorum_read = false;
         let mut required_writes = VersionVector::default();
@@ -164,6 +165,17 @@ impl Collector {
         }
     }
 
+    /// Whether the replicas that have described themselves hold all writes that the backup needs.
+    fn covers_acknowledged_writes(&self, shard: ShardId, replicas: &[(NodeId, Described)]) -> bool {
+        let stored = self.admin.requests.router.table();
+        let serving = stored.table.placement(shard).into_iter().flat_map(Placement::serving);
+        let mut needed = serving.filter(|node| self.reachable_at_start.contains(node));
+        // In strong mode, one voter that has completed a quorum read has them all.
+        replicas.iter().any(|(_, it)| it.is_serving)
+            && (self.admin.requests.router.common_mode() == Some(Mode::Strong)
+                || needed.all(|node| replicas.iter().any(|(answered, _)| *answered == node)))
+    }
+
     /// Asks a shard's reachable replicas for their version vectors. The answers are sorted by preference as a source:
     /// this node's replica first, and any that are being replaced last.
     ///
@@ -178,17 +190,12 @@ impl Collector {
         let mut peers = reachable_nodes(&self.admin, placement.nodes());
         let is_replaced = |peer| placement.joining().any(|(_, replaces)| replaces == Some(peer));
         peers.sort_by_key(|peer| *peer != self.admin.host.id && is_replaced(*peer));
-        let query = |peer| {
-            let request = Request::Describe { reads_first: does_quorum_read };
-            (peer, task::spawn(transfer::call(Arc::clone(&self.admin), peer, shard, request)))
-        };
-        let mut replicas = Vec::new();
-        for (peer, call) in peers.into_iter().map(query).collect::<Vec<_>>() {
-            if let Some(Response::Described(replica)) = call.await {
-                replicas.push((peer, replica));
-            }
-        }
-        replicas
+        let responses = describe_all(&self.admin, shard, peers, does_quorum_read).await;
+        let described = responses.into_iter().filter_map(|(peer, response)| match response {
+            Some(Response::Described(replica)) => Some((peer, replica)),
+            _ => None,
+        });
+        described.collect()
     }
 
     async fn read_slice(

@@ -1,14 +1,18 @@
 //! Decides whether a node's data is complete enough for a backup.
 //!
 //! A node that knows that its copy is partial (`MissingData`) refuses, so that a good backup is not replaced by a bad
-//! one. A node that may only be stale makes the backup with a warning, because operators must be able to rescue data
-//! from broken clusters. In a partitioned cluster, each replica also checks its own copy when the backup asks it
-//! (module `transfer`).
+//! one. In eventual mode, a member that is down may hold writes that no other has. That must not stop all backups, so
+//! the backup is made with a *warning*, for which `quorumor backup` exits with 5. In a partitioned cluster, each replica
+//! also checks its own copy when the backup asks it (module `transfer`).
 
-use crate::protocol::diagnosis::Service;
+use super::BeginBackupError;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::diagnosis::{Diagnoser, Service};
 use crate::protocol::model::replica_state::MissingData;
+use crate::server::admin::members::MemberState;
 use crate::server::admin::{Admin, diagnosis};
 use crate::server::replica::Replica;
+use crate::text::printable;
 
 /// A refusal to back up a partial copy.
 #[derive(Debug, thiserror::Error)]
@@ -50,24 +54,42 @@ pub(super) fn check(
     if let Some(gap) = gaps.iter().find(|gap| !only_own_replicas || **gap == MissingData::Syncing) {
         return Err(Partial(*gap));
     }
-    let diagnosis = diagnosis::of(admin);
-    // A degraded node may lack the writes of a member that is away, but only in eventual mode (`is_local`). In strong
-    // mode all writes go through the log, so no acknowledged write exists only at that member.
-    let has_eventual_replica = || replicas.iter().any(|it| it.is_local());
-    let may_be_stale = !diagnosis.is_serving()
-        || (diagnosis.service == Service::Degraded && has_eventual_replica());
+    // Only `--local` gets a backup from a node that does not serve.
+    let outage = only_own_replicas.then(|| diagnosis::of(admin)).filter(|it| !it.is_serving());
+    let members = admin.members.list();
+    let down = members.iter().filter(|it| it.state == MemberState::Down);
+    let down = Vec::from_iter(down.map(|it| printable(&it.name)));
+    // In strong mode all writes go through the log, so no acknowledged write exists only at a member that is down.
+    let is_strong = admin.requests.router.common_mode() == Some(Mode::Strong);
+    let is_alone = !members.iter().any(|it| it.state == MemberState::Up && !it.this);
     Ok(match gaps.first() {
         Some(gap) => Some(format!("the node had only part of the data, because {gap}")),
         None if is_damaged => {
             Some("the backup may lack what the node's damaged data directory has lost".to_owned())
         }
-        None if may_be_stale => {
-            Some(format!("the backup may lack recent writes. The node reported: {diagnosis}"))
+        None if outage.is_some() => {
+            outage.map(|it| format!("the backup may lack recent writes. The node reported: {it}"))
         }
-        None => has_never_synced.then(|| {
+        None if is_strong => None,
+        None if !down.is_empty() => Some(format!(
+            "the backup may lack recent writes, because the node could not reach {}",
+            down.join(", ")
+        )),
+        None => (has_never_synced && is_alone).then(|| {
             "the backup may lack recent writes: the node had not synced with a peer".to_owned()
         }),
     })
+}
+
+/// Refuses if an unpartitioned node serves nothing until an operator acts, as without a quorum.
+pub(super) fn check_not_blocked(admin: &Admin) -> Result<(), BeginBackupError> {
+    let diagnoser = Diagnoser::new(admin.replicas.home.lock().shard(), None, admin.host.now());
+    // A disk that takes no writes is no obstacle to a backup.
+    let diagnosis = diagnoser.conclude(None);
+    if diagnosis.service == Service::Blocked {
+        return Err(BeginBackupError::NotServing(diagnosis.to_string()));
+    }
+    Ok(())
 }
 
 /// Returns why a backup would refuse this replica's copy, if it would. A data shard of a partitioned cluster is checked

@@ -2,7 +2,8 @@
 //! another node. `call` sends them, and `serve` answers them.
 //!
 //! A backup asks a shard's replicas to describe themselves, picks one, and reads its cells in *slices* of whole keys. A
-//! restore sends a replica the cells to write.
+//! restore sends a replica the cells to write. The backup of an unpartitioned node only asks its peers to describe
+//! themselves.
 //!
 //! A replica keeps no state between requests, so a caller that disappears leaves nothing behind.
 
@@ -16,10 +17,12 @@ use futures_lite::future;
 
 use super::write::write;
 use super::{RestoreError, SLICE_BYTES, reachable_nodes};
+use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::command::operation::{Keys, Operation};
 use crate::protocol::lifecycle::restore::{self, BackedUp, Restored};
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::integrity::Duty;
+use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::store::Cursor;
 use crate::server::admin::Admin;
 use crate::server::replica::Replica;
@@ -59,8 +62,8 @@ pub(super) async fn call(
 
 /// Answers a request for this node's replica of `shard`.
 pub(crate) async fn serve(replicas: &Replicas, shard: ShardId, request: Request) -> Response {
-    // A backup or a restore concerns only data shards, not the control shard.
-    let Some(replica) = replicas.get(shard).filter(|replica| replica.is_data_shard) else {
+    // A backup or a restore does not concern the control shard.
+    let Some(replica) = replicas.get(shard).filter(|_| shard != CONTROL) else {
         return Response::Absent;
     };
     match request {
@@ -87,18 +90,24 @@ pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Resul
 }
 
 /// Returns the replica's version vector, and whether it can be a backup's source: it must serve requests, and must not
-/// know of any data that it lacks. With `reads_first`, a replica in strong mode first catches up with the log.
-async fn describe(replica: &Replica, reads_first: bool) -> Described {
-    let is_eventual = || replica.is_local();
-    if reads_first && !is_eventual() && replica.lock().shard().has_quorum() {
-        // Any read will do, because a quorum read makes the replica apply all decided slots. If it fails, the backup
-        // has only the slots applied so far.
-        let _ = timeout(QUORUM_READ_TIMEOUT, replica.execute(Operation::Keys(Keys::Size))).await;
-    }
+/// know of any data that it lacks. With `reads_first`, a replica in strong mode must also catch up with the log.
+pub(super) async fn describe(replica: &Replica, reads_first: bool) -> Described {
+    let is_current = !reads_first || replica.is_local() || reads_with_quorum(replica).await;
     let guard = replica.lock();
     let (store, held) = (StoreId::of(guard.shard()), guard.shard().vector().to_send());
-    let is_serving = guard.is_serving() && guard.shard().missing_data().is_none();
+    let is_serving = is_current && guard.is_serving() && guard.shard().missing_data().is_none();
     Described { store, is_serving, held }
+}
+
+/// Makes a voter apply all acknowledged writes, for which any read will do. Returns whether it has. Another replica
+/// would only forward the read.
+async fn reads_with_quorum(replica: &Replica) -> bool {
+    let follows_log = || replica.state().service == ServiceState::Propose;
+    if !follows_log() || !replica.lock().shard().has_quorum() {
+        return false;
+    }
+    let read = timeout(QUORUM_READ_TIMEOUT, replica.execute(Operation::Keys(Keys::Size))).await;
+    read.is_ok_and(|outcome| outcome.answer.is_ok()) && follows_log()
 }
 
 /// Restores encoded cells durably, and reports how far it got.
