@@ -30,18 +30,25 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[SavedReport], columns: usize
     let (mut text, columns) = (String::new(), columns.min(TEXT_COLUMNS));
     text.extend(lecture.network.iter().map(|it| it.text(columns) + "\n"));
     for report in reports {
-        let (title, answer, notes) = match report {
+        let (title, answer, notes, durability) = match report {
             SavedReport::FixedRate(comparison) => {
                 let findings = Findings::of(&comparison.rows, comparison.question.as_deref());
                 let notes = findings.notes(&comparison.rows, &comparison.notes);
-                (findings.views.first().map(View::title).unwrap_or_default(), findings.text, notes)
+                let title = findings.views.first().map(View::title).unwrap_or_default();
+                (title, findings.text, notes, method::durability_sentence(&comparison.rows))
             }
             SavedReport::Peak(peak) => {
                 let (question, answer) = throughput::choose_and_answer(peak, &peak.rows());
-                (question.title.to_owned(), answer, Notes::first_of(peak.all_notes()))
+                (
+                    question.title.to_owned(),
+                    answer,
+                    Notes::first_of(peak.all_notes()),
+                    peak.durability_sentence(),
+                )
             }
         };
         text += &wrapped(&title, "", columns);
+        let answer = format!("{answer} {durability}");
         for paragraph in
             [answer, printable(&notes.beside_answer.join(" "))].iter().filter(|it| !it.is_empty())
         {

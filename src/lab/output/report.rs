@@ -539,7 +539,7 @@ impl Report {
         let config = &self.config;
         let method_from_config = format!(
             "Times in ms{}. n = {} writes in each run, {} per second over all nodes, open-loop, \
-             to {} keys, values of {} bytes; rounds every {} ms{}; unfinished after {} s.{}",
+             to {} keys, values of {} bytes; rounds every {} ms{}; unfinished after {} s. {}{}",
             if config.runs > 1 {
                 format!(", medians over {} runs (their range beside them)", config.runs)
             } else {
@@ -552,6 +552,7 @@ impl Report {
             short(crate::lab::results::statistics::milliseconds(config.interval)),
             if config.simulate { ", in virtual time" } else { ", real QUIC links" },
             config.deadline.as_secs_f64(),
+            method::durability_sentence(&self.rows),
             method::batching_note(&self.rows),
         );
         // The text above comes from `config`. It is accurate only if no row has parameters beyond those in `config`,

@@ -14,9 +14,13 @@ use serde::{Deserialize, Serialize};
 use crate::lab::plan::config::Consistency;
 use crate::lab::plan::mix::{Mix, YCSB_RANKS, Zipf};
 use crate::lab::plan::shape::{Scheme, Shape};
+use crate::protocol::model::config::Durability;
 use crate::protocol::transfer::VALUE_BYTES_MIN;
 use crate::server::Layout;
 use crate::text::counted;
+
+/// The nodes keep their data in memory, as they would otherwise share one disk.
+pub(in crate::lab) const DURABILITY: Durability = Durability::None;
 
 /// The limit on the total size of the values in the request sequence, which is truncated to fit.
 const SEQUENCE_BYTES_MAX: usize = 256 << 20;

@@ -17,7 +17,7 @@ use crate::lab::plan::read_at::ReadAt;
 use crate::lab::plan::shape::Shape;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::gossip::overlay::Overlay;
-use crate::protocol::model::config::VOTERS_DEFAULT;
+use crate::protocol::model::config::{Durability, VOTERS_DEFAULT};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::profile::Fault;
 use crate::protocol::profile::topology::{Graph, Topology};
@@ -295,6 +295,12 @@ impl Point {
             keeps_arrivals: !self.is_strong(),
             is_classic: self.conditions.classic,
         }
+    }
+
+    /// The durability of the nodes that the lab starts or simulates. They need a data directory only if one of them
+    /// joins or returns after the load.
+    pub(in crate::lab) fn durability(&self) -> Durability {
+        self.conditions.joiner.map_or(Durability::None, |_| Durability::Interval)
     }
 
     /// Whether unacknowledged writes are expected, because writes need other nodes and some nodes become unreachable.

@@ -32,7 +32,7 @@ use crate::lab::results::result::{RunResult, Verdict};
 use crate::lab::results::staleness::{StaleReads, Staleness};
 use crate::lab::results::statistics::milliseconds;
 use crate::lab::results::theory::Model;
-use crate::protocol::model::config::FANOUT_DEFAULT;
+use crate::protocol::model::config::{Durability, FANOUT_DEFAULT};
 use crate::protocol::profile::topology::Topology;
 use crate::protocol::state::clock::Clock;
 use crate::sim::experiment::NODES_MAX;
@@ -76,6 +76,10 @@ pub(crate) struct Run {
 #[serde(default)]
 pub(crate) struct Detail {
     pub(crate) clock: Clock,
+    /// Each `--durability` that a node had. Empty if that is not known: for other stores and programs, below wire level
+    /// 26, and in reports before 0.12.0.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::lab) durability: Vec<Durability>,
     /// Error bound of times between two machines; present only in attached runs.
     pub(crate) clock_error_ms: Option<f64>,
     /// The percentage of the run in which this process's busiest thread ran or waited for a core.

@@ -529,6 +529,7 @@ impl Attached<'_> {
             session.request_all(|_| Command::KeepMode).await?;
             return Err(AttachError::ModeChanged);
         }
+        run.detail.durability = disks_before.durabilities();
         disks.record_in(&mut run, &session.names());
         Ok(run)
     }

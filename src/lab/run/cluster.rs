@@ -215,10 +215,10 @@ impl<'a> RealTestbed<'a> {
             Emulation::new((*configuration.profile).clone(), number, seed)
                 .sharing_medium_with(first_emulation.as_ref()),
         );
-        node_config.storage = self
-            .data_folder
-            .as_ref()
-            .map(|it| StorageConfig::new(it.path().join(&node_config.name)));
+        node_config.storage = self.data_folder.as_ref().map(|it| StorageConfig {
+            durability: self.point.durability(),
+            ..StorageConfig::new(it.path().join(&node_config.name))
+        });
         let options = StartOptions {
             // This is the zero of the node's clock, not the epoch of a mode.
             epoch: Some(self.clock_zero),

@@ -208,6 +208,7 @@ async fn evaluate(clients: &Clients<'_, impl Testbed>, load: &Load) -> Run {
     run.traces.iter_mut().for_each(|it| it.planned.node = load.profile_indexes[it.planned.node]);
     let Run { result, detail, .. } = &mut run;
     (detail.stranded, detail.fault_timeline) = (stranded_count, load.timeline.clone());
+    detail.durability = vec![point.durability()];
     detail.busy_percent = load.cpu.as_ref().map(|cpu| cpu.busy_percent);
     detail.measures.queued_percent = load.cpu.as_ref().map(|cpu| cpu.queued_percent);
     detail.measures.voters = Some(placement.shards[0].voters.len()).filter(|count| *count > 0);

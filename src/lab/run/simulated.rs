@@ -90,6 +90,7 @@ fn build_rig(point: &Point, seed: u64) -> Rig {
             fanout: config.fanout.unwrap_or(FANOUT_DEFAULT),
             strong: point.is_strong().then_some(strong),
             roster: point.is_strong() || point.shape.is_some(),
+            durability: point.durability(),
             ..Settings::default()
         },
         // The driver's clients issue the writes.

@@ -29,6 +29,10 @@ pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
         && (a.measures.writer_port_unlimited || b.measures.writer_port_unlimited);
     let checks = [
         (only_one_has(|it| it.result.simulated), "--simulate"),
+        (
+            a.durability != b.durability && !a.durability.is_empty() && !b.durability.is_empty(),
+            "--durability",
+        ),
         (differs_in(|it| it.result.rate), "--rate"),
         (differs_in(|it| it.result.keys as f64), "--keys"),
         (differs_in(|it| it.result.value_bytes as f64), "--values"),

@@ -4,11 +4,12 @@
 //! labels name. With `Swept::MissedWrites`, the load is the writes that an absent node misses. Each row's label then
 //! gives their number, so these sentences leave it out.
 
-use crate::lab::format::{bytes, number, plain, short};
+use crate::lab::format::{bytes, listed, number, plain, short};
 use crate::lab::results::extras::Measures;
 use crate::lab::results::finished::Run;
 use crate::lab::summary::row::{Row, split_by};
 use crate::lab::summary::sweep::Swept;
+use crate::protocol::model::config::Durability;
 use crate::text::{counted, printable};
 
 /// Returns a note on the error of times between machines, if a running cluster (`--attach`) was measured.
@@ -20,14 +21,36 @@ pub(in crate::lab) fn clock_error_note(rows: &[Row]) -> Option<String> {
     ))
 }
 
-/// Returns the kind of cluster and the size of the sample in few words, as in "Simulated, 3 runs of 200 writes."
+/// Returns the kind of cluster and the size of the sample in few words, as in "Simulated, 3 runs of 200 writes,
+/// durability none."
 pub(in crate::lab) fn sample_sentence(rows: &[Row]) -> Option<String> {
     let run = &rows.first()?.runs[0].result;
     let mut sample = counted(rows.iter().map(|row| row.runs.len()).min()?, "run");
     if !rows[0].swept_axes.contains(&Swept::MissedWrites) {
         sample += &format!(" of {}", load_size(rows));
     }
-    Some(format!("{}, {sample}.", if run.simulated { "Simulated" } else { "Real nodes" }))
+    let cluster = if run.simulated { "Simulated" } else { "Real nodes" };
+    Some(format!("{cluster}, {sample}, durability {}.", durabilities(rows)))
+}
+
+/// Returns a sentence on the `--durability` of the measured nodes.
+pub(in crate::lab) fn durability_sentence<'a>(rows: impl IntoIterator<Item = &'a Row>) -> String {
+    format!("Durability: {}.", durabilities(rows))
+}
+
+/// Lists the durabilities of the measured nodes, as in "always and interval".
+fn durabilities<'a>(rows: impl IntoIterator<Item = &'a Row>) -> String {
+    let runs = Vec::from_iter(rows.into_iter().flat_map(|row| &row.runs));
+    let all = [Durability::Always, Durability::Interval, Durability::None].into_iter();
+    let known = all.filter(|it| runs.iter().any(|run| run.detail.durability.contains(it)));
+    let known = listed(known.map(|it| it.to_string()), "and");
+    if known.is_empty() {
+        "unknown".to_owned()
+    } else if runs.iter().any(|run| run.detail.conditions.external_system().is_some()) {
+        format!("{known} for Quorumor")
+    } else {
+        known
+    }
 }
 
 /// Returns one sentence on the cluster, its load and its links.
@@ -99,7 +122,7 @@ pub(in crate::lab) fn description(rows: &[Row]) -> Option<String> {
         "distinct keys".to_owned()
     };
     Some(format!(
-        "{cluster}. {runs} of {}{} to {keys}, with {}-byte values{} and seed {}.{}{}",
+        "{cluster}. {runs} of {}{} to {keys}, with {}-byte values{} and seed {}. {}{}{}",
         if is_fixed(Swept::MissedWrites) { &load_phrase } else { "the missed writes" },
         text_if(is_fixed(Swept::Rate), format!(" at {}/s", run.rate)),
         run.value_bytes,
@@ -108,6 +131,7 @@ pub(in crate::lab) fn description(rows: &[Row]) -> Option<String> {
             format!(", rounds every {} ms", run.interval_ms)
         ),
         run.seed,
+        durability_sentence(rows),
         batching_note(rows),
         programs_note(rows).unwrap_or_default(),
     ))

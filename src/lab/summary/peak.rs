@@ -5,11 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use super::saved::{PLAIN_CLIENTS_VERSION, USUAL_VERSION};
 use super::warnings::SATURATED;
-use crate::lab::plan::peak::Setup;
+use crate::lab::plan::peak::{DURABILITY, Setup};
 use crate::lab::results::network::median;
 use crate::lab::results::peak::Run;
 use crate::lab::results::statistics::Spread;
 use crate::lab::run::peak::cores;
+use crate::protocol::model::config::Durability;
 use crate::protocol::transfer::VALUE_BYTES_MIN;
 use crate::text::counted;
 
@@ -33,6 +34,9 @@ pub(crate) struct Report {
     /// The name of the experiment that was asked for, such as `scale-out`.
     pub(in crate::lab) question: Option<String>,
     pub(in crate::lab) cores: usize,
+    /// Reports before 0.12.0 lack this field, and had the same value.
+    #[serde(default = "durability")]
+    durability: [Durability; 1],
     pub(crate) notes: Vec<String>,
     /// Why not all runs were made.
     pub(crate) error: Option<String>,
@@ -52,6 +56,10 @@ pub(in crate::lab) struct Row {
     pub(in crate::lab) has_converged: bool,
 }
 
+fn durability() -> [Durability; 1] {
+    [DURABILITY]
+}
+
 impl Report {
     pub(crate) fn new(command: String, question: Option<String>) -> Self {
         Self {
@@ -61,6 +69,7 @@ impl Report {
             command,
             question,
             cores: cores(),
+            durability: durability(),
             notes: Vec::new(),
             error: None,
             runs: Vec::new(),
@@ -119,9 +128,14 @@ impl Report {
             "not available, because the system does not report the CPU time of threads"
         };
         format!(
-            "Measured: all nodes and clients share {}. Projected: {projected}.",
-            counted(self.cores, "core")
+            "Measured: all nodes and clients share {}. Projected: {projected}. {}",
+            counted(self.cores, "core"),
+            self.durability_sentence()
         )
+    }
+
+    pub(in crate::lab) fn durability_sentence(&self) -> String {
+        format!("Durability: {}.", self.durability[0])
     }
 
     pub(in crate::lab) fn has_projection(&self) -> bool {

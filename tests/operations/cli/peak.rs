@@ -45,9 +45,11 @@ fn a_saved_report_gives_the_same_page_and_table() {
     let table = run(&format!(
         "compare {SMALL} --threads 1,2 --workload ycsb-c --json a.json --csv a.csv --html b.html"
     ));
+    assert!(table.contains("Durability:") && read("b.html").contains("Durability: none."));
     assert_eq!((run("report a.json"), read("a.html")), (table, read("b.html")));
 
     let mut report: Value = serde_json::from_str(&read("a.json")).unwrap();
+    assert_eq!(report["durability"][0], "none");
     let line = format!("\neventual,ycsb-c,replicated,1,1,1,2,{},0,", report["runs"][1]["reads"]);
     assert!(read("a.csv").contains(&line), "{}", read("a.csv"));
 

@@ -212,6 +212,28 @@ fn a_saved_comparison_gives_the_same_page_and_names_stay_text() {
 }
 
 #[test]
+fn each_form_of_a_report_has_the_durability() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [json, html] = ["a.json", "a.html"].map(|name| file(&folder, name, "", 0o600));
+    let words = |text: &str| Vec::from_iter(text.split_whitespace()).join(" ").to_lowercase();
+    let small = "--runs 1 --nodes 3 --profiles loopback --consistency eventual";
+    for (flags, durability) in [
+        ("--simulate --writes 10 --short", "none"),
+        ("--writes 10 --strategies eager+push-pull", "none"),
+        ("--missed 10 --keys 10 --strategies eager+push-pull", "interval"),
+    ] {
+        let text = output(&format!("compare {small} {flags}"), &["--json", &json, "--html", &html]);
+        for text in [text, fs::read_to_string(&html).expect("the page")] {
+            let text = words(&text).replace(':', "");
+            assert!(text.contains(&format!("durability {durability}.")), "{flags}: {text}");
+        }
+        let report: Value = serde_json::from_slice(&fs::read(&json).expect("ours")).expect("JSON");
+        assert_eq!(report["runs"][0]["durability"][0], durability);
+    }
+    assert!(output("report --html -", &[WITH_PORTS]).contains("Durability: unknown."));
+}
+
+#[test]
 fn a_released_report_is_drawn_and_compared() {
     let page = output("report --html -", &[RELEASED, RELEASED]);
     assert_eq!(page.matches("<figure>").count(), 3);

@@ -1,5 +1,5 @@
-//! Reports how long the peers' disk syncs took during a run of `compare --attach`, and warns if they dominate write
-//! latency.
+//! Reports the peers' durability and how long their disk syncs took during a run of `compare --attach`, and warns if
+//! the syncs dominate write latency.
 //!
 //! Each journal already times its own syncs, so measuring causes no extra ones. A strong write waits only for a
 //! majority, so the run's sync time is that of the median peer and not of the slowest.
@@ -11,6 +11,7 @@ use crate::lab::plan::config::Consistency;
 use crate::lab::results::explanation::Part;
 use crate::lab::results::finished::Run;
 use crate::lab::results::statistics::milliseconds;
+use crate::protocol::model::config::Durability;
 use crate::server::rpc::probe::{Command, Outcome, Syncs};
 
 /// The shortest sync time that causes a warning. A faster sync takes no longer than the other steps of a write.
@@ -19,7 +20,7 @@ const SLOW_SYNC_MS: f64 = 1.0;
 /// A strong write waits for the syncs of its own slot and of those before it: 2 to 5 were measured under load.
 const SYNCS_PER_STRONG_WRITE: f64 = 4.0;
 
-/// With `--durability always`, a write waits for the running sync and for its own.
+/// With `--durability always`, the default, an eventual write waits for the running sync and for its own.
 const SYNCS_PER_EVENTUAL_WRITE: f64 = 2.0;
 
 /// The number and total time of each live peer's syncs. Empty below wire level 26, which added the command for them.
@@ -39,6 +40,17 @@ impl Disks {
             }
         }
         Ok(all)
+    }
+
+    /// Returns each durability that a peer has. A node with a data directory has synced it at its start.
+    pub(super) fn durabilities(&self) -> Vec<Durability> {
+        let of = |syncs: &Syncs| match syncs {
+            Syncs { is_always: true, .. } => Durability::Always,
+            Syncs { count: 1.., .. } => Durability::Interval,
+            _ => Durability::None,
+        };
+        let all = [Durability::Always, Durability::Interval, Durability::None].into_iter();
+        all.filter(|it| self.0.values().any(|syncs| of(syncs) == *it)).collect()
     }
 
     /// Returns the syncs between the `earlier` reading and this one. A peer whose totals went down has restarted, and
@@ -77,8 +89,19 @@ impl Disks {
             let slowest = self.means_ms(|_| true).pop().filter(|(ms, _)| *ms >= 2.0 * sync_ms);
             let slowest =
                 slowest.map(|(ms, peer)| format!(", and of {} ms at {}", short(ms), names[peer]));
+            // An eventual write is pushed before its sync, so the disk delays only its acknowledgement.
+            let (what, remedy) = match run.result.consistency {
+                Consistency::Strong => (
+                    "the times",
+                    "a separate test cluster with --durability none and --secret-file leaves it out",
+                ),
+                Consistency::Eventual => (
+                    "the writer's wait",
+                    "with --durability interval they do not, but a crash can lose them",
+                ),
+            };
             run.detail.findings.push(format!(
-                "the disk decides the times: writes wait for syncs of {} ms each{}; a separate test cluster with --durability none and --secret-file leaves it out",
+                "the disk decides {what}: writes wait for syncs of {} ms each{}; {remedy}",
                 short(sync_ms),
                 slowest.unwrap_or_default()
             ));

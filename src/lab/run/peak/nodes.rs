@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::clients::{connect, describe_error, node_name};
 use crate::lab::error::LINKING_TIME_MAX;
 use crate::lab::plan::config::Consistency;
-use crate::lab::plan::peak::{Routes, Setup};
+use crate::lab::plan::peak::{DURABILITY, Routes, Setup};
 use crate::protocol::model::config::VOTERS_DEFAULT;
 use crate::server::ShardsStatus;
 use crate::system::ProcessGroup;
@@ -117,7 +117,7 @@ impl Nodes {
     fn spawn(&mut self, setup: &Setup, name: &str) -> io::Result<()> {
         let Setup { consistency, threads, nodes, .. } = *setup;
         let mut flags = format!(
-            "node --name {name} --ready-file {name}.json --discovery off --durability none --listen 127.0.0.1:0 \
+            "node --name {name} --ready-file {name}.json --discovery off --durability {DURABILITY} --listen 127.0.0.1:0 \
              --resp 127.0.0.1:0 --http 127.0.0.1:0 --consistency {consistency} --threads {threads}"
         );
         flags.extend(self.addresses.iter().map(|it| format!(" --peer {}", it.listen)));
