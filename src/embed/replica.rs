@@ -20,6 +20,7 @@ use crate::protocol::model::replica_state::Need;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::server::admin::diagnosis;
+use crate::server::measure::clients::OpenHandle;
 use crate::server::requests::writes::Writes;
 use crate::server::{Cluster, Node, PeerError};
 
@@ -39,6 +40,7 @@ pub(super) struct MemberHandle {
     has_caught_up: AtomicBool,
     /// The writes made through this handle, for `Db::wait_replicated`.
     pub(super) writes: Mutex<Writes>,
+    _open: OpenHandle,
 }
 
 /// Where the member runs.
@@ -74,7 +76,13 @@ type AnswerAndWrite = (Answer, Option<(Stamp, Dot)>);
 
 impl MemberHandle {
     pub(super) fn new(node: Node, location: Location) -> Self {
-        Self { node, location, has_caught_up: AtomicBool::new(false), writes: Mutex::default() }
+        Self {
+            _open: node.open_handle(),
+            node,
+            location,
+            has_caught_up: AtomicBool::new(false),
+            writes: Mutex::default(),
+        }
     }
 
     /// Executes an operation in this process or at the remote member.

@@ -19,6 +19,7 @@ use super::config::options::StartOptions;
 use super::config::referral;
 use super::config::setup::{self, random, shard_config};
 use super::host::Host;
+use super::measure::clients::OpenHandle;
 use super::measure::probes::Probes;
 use super::placement::partition::Partition;
 use super::placement::{Router, Unpartitioned};
@@ -245,6 +246,11 @@ impl Node {
 
     pub(crate) fn redis(&self) -> &Redis {
         &self.0.redis
+    }
+
+    /// Counts a handle of the Rust API as a client of this node.
+    pub(crate) fn open_handle(&self) -> OpenHandle {
+        self.0.probes.handles.open()
     }
 }
 

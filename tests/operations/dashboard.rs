@@ -10,7 +10,12 @@ use serde_json::{Value, json};
 
 use crate::common::{Finished, NodeProcess, PATIENCE, Reply, eventually, finish, quorumor};
 
-fn request(node: &NodeProcess, line: &str, headers: &str, body: &str) -> BufReader<TcpStream> {
+pub(crate) fn request(
+    node: &NodeProcess,
+    line: &str,
+    headers: &str,
+    body: &str,
+) -> BufReader<TcpStream> {
     let mut stream = TcpStream::connect(node.http).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let head = format!("{line} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n", body.len());

@@ -364,6 +364,11 @@ impl Clients {
         self.handles.lock().len()
     }
 
+    /// Returns the address of the client that has been connected longest.
+    pub(super) fn oldest_address(&self) -> Option<SocketAddr> {
+        self.handles.lock().values().next().map(|handle| handle.peer_address)
+    }
+
     /// Returns the number of blocked clients.
     pub fn blocked(&self) -> usize {
         self.handles.lock().values().filter(|handle| handle.is_blocked()).count()

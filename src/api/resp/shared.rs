@@ -26,6 +26,7 @@ use crate::lock::Mutex;
 use crate::protocol::command::operation::Answer;
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::redis::RedisListener;
+use crate::server::rpc::probe;
 use crate::server::rpc::redis::{SubscriptionQuery, Tally};
 use crate::server::{Answers, Listener, Node};
 use crate::task;
@@ -84,6 +85,13 @@ impl RedisListener for Shared {
 
     fn tally(&self, query: &SubscriptionQuery, tally: &mut Tally) {
         self.subscriptions.tally(query, tally);
+    }
+
+    fn add_clients(&self, clients: &mut probe::Clients) {
+        clients.connections += self.clients.count();
+        clients.oldest = clients.oldest.or(self.clients.oldest_address());
+        // Read this last, so that a connection that has just closed shows in its requests.
+        clients.activity += self.counters().commands;
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) async fn run(options: &Options) -> Exit {
         Err(error) => return Exit::Failed.because(error),
     };
     let (mut lecture, mut errors, mut has_converged) = (Lecture::new(), Vec::new(), true);
-    let endpoint = options.endpoint();
+    let (endpoint, mut error_exit) = (options.endpoint(), Exit::Failed);
     let (mut questions, mut left_out): (Vec<_>, Vec<_>) =
         LECTURE.into_iter().partition(|question| match endpoint {
             Some(_) => matches!(question.attach, Attach::WithFlags(_)) && !question.has_outage(),
@@ -91,12 +91,17 @@ pub(super) async fn run(options: &Options) -> Exit {
             errors.push(format!("The lecture was interrupted. Missing: {}.", names(remaining)));
             break;
         }
-        errors.extend(result.err().map(|reason| format!("Missing: {}. {reason}.", question.name)));
+        if let Err((exit, reason)) = result {
+            errors.push(format!("Missing: {}. {reason}.", question.name));
+            if exit == Exit::Refused {
+                error_exit = exit;
+            }
+        }
     }
     lecture.notes.extend(errors.iter().cloned());
     match write_reports(options, &lecture) {
         Err(error) => Exit::Failed.because(error),
-        Ok(_) if !errors.is_empty() => Exit::Failed.because(errors.join("\n")),
+        Ok(_) if !errors.is_empty() => error_exit.because(errors.join("\n")),
         Ok(print_exit) if has_converged => print_exit,
         Ok(_) => Exit::NotConverged.because("a question did not converge; see its answer"),
     }
@@ -116,7 +121,11 @@ fn check(options: &Options) -> Result<(), String> {
 }
 
 /// Runs one question. Returns its JSON report, and whether the cluster converged.
-async fn run_question(question: &Question, given: &Options) -> Result<(String, bool), String> {
+async fn run_question(
+    question: &Question,
+    given: &Options,
+) -> Result<(String, bool), load::Failure> {
+    let failed = |error| (Exit::Failed, error);
     let mut given = given.clone();
     // Only eventual mode gossips, so such a question ignores the other values of `--consistency`.
     if question.needs_gossip {
@@ -125,17 +134,17 @@ async fn run_question(question: &Question, given: &Options) -> Result<(String, b
             .arguments
             .retain(|(flag, argument)| flag != "consistency" || asks_for_eventual(argument));
     }
-    let options = named::with_defaults(question, &given)?;
+    let options = named::with_defaults(question, &given).map_err(failed)?;
     if question.is_peak() {
-        let report = peak::measure(&options).await?;
+        let report = peak::measure(&options).await.map_err(failed)?;
         return match report.error.clone() {
-            Some(error) => Err(error),
+            Some(error) => Err(failed(error)),
             None => Ok((json_text(&report), report.has_converged())),
         };
     }
     match load::measure(&options).await {
         Ok((report, None)) => Ok((report.json(), report.outcome() == Outcome::Ok)),
-        Ok((_, Some((_, error)))) | Err((_, error)) => Err(error),
+        Ok((_, Some(failure))) | Err(failure) => Err(failure),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::lab::summary::baseline::Baseline;
 use crate::lab::summary::saved::Comparison;
 
 /// An exit code with its message.
-type Failure = (Exit, String);
+pub(super) type Failure = (Exit, String);
 
 pub(super) async fn run(options: &Options) -> Exit {
     let (report, failed) = match measure(options).await {

@@ -9,7 +9,8 @@
 //!
 //! A *point* is one combination of the compared parameters, and is measured in one or more *runs*. Its `config` is the
 //! workload, and its `configuration` the mode, gossip strategy and cluster size. The points in the cluster's current
-//! mode come first, so the cluster switches modes at most once, and then back at the end.
+//! mode come first, so the cluster switches modes at most once, and then back at the end. The coordinator refuses
+//! to take a cluster with clients out of strong mode (`server::measure::clients`).
 
 mod capacity;
 mod clock;
@@ -64,6 +65,9 @@ const EQUAL_VALUES_WARNING: &str = "The cluster is below wire level 28. Nodes be
 
 const CUT_WARNING: &str = "All nodes have --allow-faults, so this command cuts their links itself. Meanwhile your clients' \
     writes may be refused or discarded, and votes may move.";
+
+const LATER_CLIENTS_WARNING: &str = "The cluster has no clients now. One that connects while eventual mode is measured \
+    can read stale values and lose updates.";
 
 /// Calls the members of a cluster through the coordinator's `Node::call_all`.
 pub(crate) trait MemberRpc {
@@ -221,6 +225,11 @@ impl Attached<'_> {
         };
         self.check_shards(&cluster, measurements)?;
         self.check_experiment(&session, &cluster, measurements)?;
+        // The coordinator checks again when it switches. This check spares the user the runs until then.
+        if cluster.mode == Mode::Strong && self.switches_mode(&cluster) {
+            session.request(&[COORDINATOR], |_| Command::CheckClients).await?;
+            self.notify(LATER_CLIENTS_WARNING);
+        }
         self.check_absent(&session, &cluster, measurements)?;
         // Nodes report when each write's dot arrives only from wire level 26.
         if !session.reports_dots() {

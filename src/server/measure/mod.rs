@@ -1,6 +1,7 @@
 //! Serves the requests with which tools observe and measure a cluster.
 //!
 //! - `probes`, `phase`, `outage`: a node's part in `compare --attach`, which runs a measured workload on a live cluster.
+//! - `clients`: whether the cluster has clients, which keep a comparison from leaving strong mode.
 //! - `links`: its part in `link test`.
 //! - `snapshot`, `inspect`, `faults`: its part in the dashboard and in FaceTwit.
 //!
@@ -10,6 +11,7 @@
 //! Some commands have a richer output from a certain wire level on. Below that level they return the older form, which
 //! all members can decode.
 
+pub(crate) mod clients;
 pub(super) mod faults;
 pub(super) mod inspect;
 pub(crate) mod links;

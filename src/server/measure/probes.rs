@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use super::clients::{self, Handles};
 use super::links::{self, Reservation};
 use super::phase::{InFlight, Phase, ProbeKeys, execute};
 use crate::lock::Mutex;
@@ -38,6 +39,7 @@ use crate::server::admin::members::MemberState;
 use crate::server::admin::mode::{self, SwitchOptions};
 use crate::server::admin::{Admin, ready};
 use crate::server::host::{Recording, wall};
+use crate::server::redis::Redis;
 use crate::server::replica::Replica;
 use crate::server::rpc::probe::{
     Capacity, Command, Description, LEASE, OPERATIONS_MAX, Outcome, Refusal, SessionTerms,
@@ -76,6 +78,7 @@ pub(crate) struct Probes {
     phase: Mutex<Option<Arc<Phase>>>,
     /// Keeps a link test from running together with a session or another link test.
     reservation: Reservation,
+    pub(crate) handles: Handles,
 }
 
 struct Session {
@@ -98,8 +101,9 @@ impl Probes {
     /// Creates the node's `Probes`. If a session was open when the node stopped, resumes its lease, so that it is
     /// cleaned up.
     pub(crate) fn resume(admin: &Arc<Admin>) -> Arc<Self> {
-        let (session, phase, reservation) = Default::default();
-        let probes = Arc::new(Self { admin: Arc::clone(admin), session, phase, reservation });
+        let (session, phase, reservation, handles) = Default::default();
+        let probes =
+            Arc::new(Self { admin: Arc::clone(admin), session, phase, reservation, handles });
         let home = &admin.replicas.home;
         if let Some((database, (id, mut terms))) =
             admin.replicas.of_key(MARKER_KEY).and_then(|it| stored_marker(&it))
@@ -121,6 +125,7 @@ impl Probes {
         self: &Arc<Self>,
         id: u64,
         command: Command,
+        redis: &Redis,
     ) -> Result<Outcome, Refusal> {
         let (admin, home) = (&self.admin, &self.admin.replicas.home);
         let session =
@@ -153,6 +158,11 @@ impl Probes {
                     (Mode::Eventual, _) => Mode::Strong,
                     (Mode::Strong, _) => Mode::Eventual,
                 };
+                if to == Mode::Eventual {
+                    clients::check_none(admin, id).await.map_err(Refusal::Failed)?;
+                    // The user may have interrupted the comparison meanwhile.
+                    session()?.renew()?;
+                }
                 session()?.switch(admin, to).await.map_err(Refusal::Failed)?;
             }
             Command::Prepare(plan) => {
@@ -180,6 +190,10 @@ impl Probes {
                 return Ok(Outcome::Reads(renew_and_get_phase()?.reads.lock().clone()));
             }
             Command::Capacity => return Ok(Outcome::Capacity(capacity(admin))),
+            Command::Clients => return Ok(Outcome::Clients(clients::own(redis, &self.handles))),
+            Command::CheckClients => {
+                clients::check_none(admin, id).await.map_err(Refusal::Failed)?
+            }
             Command::Close => session()?.close(),
             Command::Record(time) => {
                 session()?.renew()?;

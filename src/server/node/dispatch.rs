@@ -179,7 +179,9 @@ impl Parts {
     async fn serve(self: Arc<Self>, request: Request) -> Response {
         let admin = &self.admin;
         match request {
-            Request::Probe(id, command) => Response::Probe(self.probes.serve(id, command).await),
+            Request::Probe(id, command) => {
+                Response::Probe(self.probes.serve(id, command, &self.redis).await)
+            }
             Request::Cluster(command) => {
                 Response::Cluster(measure::serve(admin, None, command).await)
             }

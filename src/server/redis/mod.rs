@@ -47,6 +47,9 @@ pub(crate) trait RedisListener: Send + Sync {
 
     /// Adds its own subscriptions to `tally`.
     fn tally(&self, query: &SubscriptionQuery, tally: &mut Tally);
+
+    /// Adds its own connections and requests to `clients`.
+    fn add_clients(&self, clients: &mut rpc::probe::Clients);
 }
 
 /// Another node's Redis listener, at an address that the asking client can reach.

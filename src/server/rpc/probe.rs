@@ -9,6 +9,7 @@
 //! that were planned for it, and records on its own monotonic clock when the writes become visible. Writes and keys are
 //! identified by their numbers in the plan.
 
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -78,7 +79,8 @@ pub(crate) enum Command {
     Open(SessionTerms),
     /// Only renews the lease.
     Renew,
-    /// Switches the cluster away from its original mode, which [`SessionTerms::restore`] records.
+    /// Switches the cluster away from its original mode, which [`SessionTerms::restore`] records. It leaves strong
+    /// mode only if `CheckClients` would pass.
     Switch,
     /// Tells the node not to switch back when the session ends, because someone else has switched the mode meanwhile.
     KeepMode,
@@ -133,6 +135,22 @@ pub(crate) enum Command {
     Outage,
     /// Returns [`Outcome::Reads`].
     Reads,
+    /// Returns [`Outcome::Clients`]. This and the following command need no session, and wire level 31.
+    Clients,
+    /// Asks all members for their clients. Refused if one has any, or cannot answer.
+    CheckClients,
+}
+
+/// The clients of one node.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Clients {
+    /// The number of open Redis connections, and where the oldest comes from.
+    pub(crate) connections: usize,
+    pub(crate) oldest: Option<SocketAddr>,
+    /// Whether a program holds a `Db` or a `Client` of the node.
+    pub(crate) is_embedded: bool,
+    /// A number that changes whenever a client has come and gone with a request.
+    pub(crate) activity: u64,
 }
 
 /// What a node does in a phase with an outage. Times count from the phase's start.
@@ -221,7 +239,8 @@ impl Command {
     /// How long a caller waits for the result. Most commands must answer well within the lease.
     pub(super) fn time_limit(&self) -> Duration {
         match self {
-            Self::Switch => Duration::from_secs(65),
+            // A switch takes up to a minute, after a check for clients.
+            Self::Switch => Duration::from_secs(80),
             Self::Open(_) | Self::OpenHidden(_) | Self::Collect | Self::Notes => 2 * LEASE,
             Self::Ping { peers, count, pause } => {
                 pause
@@ -230,7 +249,7 @@ impl Command {
                     .min(PING_TIME_MAX)
                     + 2 * LEASE
             }
-            Self::Fetch(..) => 2 * LEASE,
+            Self::Fetch(..) | Self::CheckClients => 2 * LEASE,
             _ => LEASE / 2,
         }
     }
@@ -317,6 +336,7 @@ pub(crate) enum Outcome {
     Capacity(Capacity),
     Outage(OutageRecords),
     Reads(Vec<AnsweredRead>),
+    Clients(Clients),
 }
 
 /// Why a [`Command`] was not carried out.

@@ -30,7 +30,7 @@ pub(crate) fn assert_measured(done: &Finished, nodes: usize) -> String {
 
 #[test]
 fn the_sync_time_is_reported_and_the_advice_names_a_flag_of_compare() {
-    let fleet = with_two_up(3, "strong");
+    let fleet = with_two_up(3, "eventual");
     let done = compare(&fleet.nodes[0]);
     assert_measured(&done, 2);
     let longest = |node: usize| fleet.nodes[node].status()["storage"]["sync_longest_ms"].as_f64();
@@ -42,6 +42,26 @@ fn the_sync_time_is_reported_and_the_advice_names_a_flag_of_compare() {
     let Finished { status, stderr, .. } = compare(&fleet.nodes[2]);
     assert_eq!(status.code(), Some(3), "{stderr}");
     assert!(stderr.contains("--attach PORT") && !stderr.contains("--http"), "{stderr}");
+}
+
+#[test]
+fn the_report_has_each_durability_of_the_peers() {
+    let mut nodes: Vec<NodeProcess> = Vec::new();
+    let mut expected = Vec::new();
+    for durability in ["always", "interval", "none"] {
+        let peers = Vec::from_iter(nodes.iter().map(|it| it.listen));
+        nodes.push(NodeProcess::start_with(durability, &peers, &["--durability", durability]));
+        expected.push(durability);
+        if nodes.len() > 1 {
+            await_links(&nodes);
+            nodes.iter().for_each(await_highest_level);
+            let line = format!("compare --runs 1 --writes 5 --json - --attach {}", nodes[0].http);
+            let done = finish(quorumor().args(line.split(' ')));
+            let report: Value = serde_json::from_str(&done.stdout).expect("JSON");
+            assert_eq!(report["runs"][0]["durability"], Value::from(expected.clone()));
+            assert!(done.stderr.contains("Durability: always"), "{}", done.stderr);
+        }
+    }
 }
 
 /// Waits until each node is linked with exactly as many peers as there are other nodes.
@@ -80,7 +100,12 @@ fn a_partitioned_cluster_is_measured_in_both_modes_and_restored() {
         assert!(assert_measured(&compare(&fleet.nodes[1]), 4).contains("--shards 4"));
         fleet.nodes[3].kill();
         await_links(&fleet.nodes[..3]);
-        assert_measured(&compare(&fleet.nodes[1]), 3);
+        let done = compare(&fleet.nodes[1]);
+        if mode == "strong" {
+            assert!(done.stderr.contains("n3 does not answer"), "{}", done.stderr);
+        } else {
+            assert_measured(&done, 3);
+        }
         assert_eq!(fleet.nodes[0].status()["consistency"], mode);
         eventually("the probes to be gone", || {
             (fleet.nodes[0].ask(&["DBSIZE"]) == Reply::Integer(10)).then_some(())
@@ -234,26 +259,25 @@ fn a_running_cluster_is_retuned_for_each_point() {
 /// The command names the absent member before it switches and in its report, and restores the mode.
 #[test]
 fn a_comparison_leaves_out_a_minority() {
-    for mode in ["eventual", "strong"] {
-        let mut fleet = with_two_up(3, mode);
-        let done = compare(&fleet.nodes[0]);
-        let notes = assert_measured(&done, 2);
-        let (before, _) = done.stderr.split_once("Switching the cluster").expect("a switch");
-        for text in [before, &notes] {
-            assert!(text.contains("leaves out n2 (1 of 3 members)"), "{text}");
-        }
-        assert_eq!(fleet.nodes[0].status()["consistency"], mode);
+    let mode = "eventual";
+    let mut fleet = with_two_up(3, mode);
+    let done = compare(&fleet.nodes[0]);
+    let notes = assert_measured(&done, 2);
+    let (before, _) = done.stderr.split_once("Switching the cluster").expect("a switch");
+    for text in [before, &notes] {
+        assert!(text.contains("leaves out n2 (1 of 3 members)"), "{text}");
+    }
+    assert_eq!(fleet.nodes[0].status()["consistency"], mode);
 
-        fleet.nodes[2].start_again(&[]);
-        for node in &fleet.nodes {
-            eventually(&format!("{} to be restored", node.name()), || {
-                let status = node.status();
-                let is_restored = status["consistency"] == mode && status["keys"] == 10;
-                (is_restored && status["strong"]["epoch"].as_u64() >= Some(2)).then_some(())
-            });
-            node.await_ready();
-            assert_loaded(node, 0..10);
-        }
+    fleet.nodes[2].start_again(&[]);
+    for node in &fleet.nodes {
+        eventually(&format!("{} to be restored", node.name()), || {
+            let status = node.status();
+            let is_restored = status["consistency"] == mode && status["keys"] == 10;
+            (is_restored && status["strong"]["epoch"].as_u64() >= Some(2)).then_some(())
+        });
+        node.await_ready();
+        assert_loaded(node, 0..10);
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod absence;
 pub(crate) mod attach;
+mod clients;
 mod lan;
 mod weeks;
 
