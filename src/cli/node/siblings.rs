@@ -193,7 +193,16 @@ pub(super) fn copy_secret(settings: &Settings) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Adds the running related instances as peers, and fills unset settings from theirs.
+/// Returns a stopped instance that has the data which this unused one belongs to, if no related instance is running.
+fn stopped_source(settings: &Settings) -> Option<Sibling> {
+    let related = Vec::from_iter(siblings(settings).into_iter().filter(|it| it.is_related));
+    let is_unused = settings.data_directory().is_some_and(|it| !stored::is_used(it));
+    let is_alone = is_unused && related.iter().all(|it| !it.is_running);
+    related.into_iter().find(|it| is_alone && it.is_used)
+}
+
+/// Adds the running related instances as peers, and fills unset settings from theirs. A stopped instance with data
+/// counts as a peer of an unused one, which then waits for it and does not serve from its empty store.
 pub(super) fn add_peers_and_shared_settings(settings: Settings) -> Settings {
     let shared = settings_to_inherit(&settings).unwrap_or_default();
     // A node with a secret of its own may have joined another cluster, so it inherits nothing.
@@ -201,7 +210,8 @@ pub(super) fn add_peers_and_shared_settings(settings: Settings) -> Settings {
     let peer = |address: SocketAddr| {
         Some(PeerAddress { host: address.ip().to_string(), port: address.port() })
     };
-    settings.peer.extend(running_addresses(&settings).into_iter().map(peer));
+    let stopped = stopped_source(&settings).map(|it| it.record.listen);
+    settings.peer.extend(running_addresses(&settings).into_iter().chain(stopped).map(peer));
     settings
 }
 
@@ -228,12 +238,9 @@ fn warn_about_siblings(settings: &Settings) {
             "instance {instance} runs without a password: restart it, and it takes this node's"
         );
     }
-    let is_unused = settings.data_directory().is_none_or(|it| !stored::is_used(it));
-    if let Some(Sibling { instance, .. }) = related.iter().find(|it| it.is_used && is_unused)
-        && related.iter().all(|it| !it.is_running)
-    {
+    if let Some(Sibling { instance, .. }) = stopped_source(settings) {
         log::warn!(
-            "this node is empty, and instance {instance} has data: start that one before you write here"
+            "this node is empty, and waits for instance {instance}, which has data: start that one"
         );
     }
 }
