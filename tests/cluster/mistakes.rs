@@ -265,6 +265,25 @@ fn instances_in_one_folder_form_a_cluster() {
 }
 
 #[test]
+fn a_new_instance_waits_for_a_stopped_one_that_has_the_data() {
+    for flags in ["", "--consistency strong --voters 1", "--shards 2 --replicas 1"] {
+        let home = Home::new();
+        let run = |node: &Running, line: &str| {
+            let http = node.address("  http   http://");
+            finish(&mut home.command("a", &format!("{line} --http {http}")))
+        };
+        let first = home.node("a", flags);
+        eventually("a write", || run(&first, "set k kept").status.success().then_some(()));
+        drop(first);
+        let second = home.node("a", "--instance 2");
+        let refused = run(&second, "set k lost");
+        assert!(!refused.status.success(), "{flags}: {}", refused.stdout);
+        let _first = home.node("a", flags);
+        eventually("the key", || (run(&second, "get k").stdout == "kept").then_some(()));
+    }
+}
+
+#[test]
 fn separate_data_in_a_numbered_directory_is_merged_only_on_request() {
     let home = Home::new();
     let set = |node: &Running, value: &str| {
