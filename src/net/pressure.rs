@@ -74,16 +74,10 @@ pub(crate) fn poll(
         // The client may be waiting for this core.
         std::thread::yield_now();
     }
-    let caller_wakers = watches_callers.then(|| std::mem::take(&mut *CALLER_WAKERS.lock()));
-    stop_input();
-    caller_wakers.into_iter().flatten().for_each(Waker::wake);
-    Ok(())
-}
-
-/// Calls the wakers that wait for this event loop's input to stop.
-pub(crate) fn stop_input() {
     set_busy(false);
-    WAKERS.take().into_iter().for_each(Waker::wake);
+    let caller_wakers = watches_callers.then(|| std::mem::take(&mut *CALLER_WAKERS.lock()));
+    WAKERS.take().into_iter().chain(caller_wakers.unwrap_or_default()).for_each(Waker::wake);
+    Ok(())
 }
 
 /// Calls `waker` once, when this thread's input has stopped. The QUIC thread does that for a thread without an event

@@ -4,6 +4,9 @@
 //! would form two groups that take turns, and every write would wait for two syncs. So after a sync the journal waits
 //! until as many bytes are awaited as were under way at its end, but only for a part of that sync's time. A lone client
 //! is the whole group, and so waits for nobody. Votes never wait.
+//!
+//! Waking the journal's thread can take a third as long as a sync. So while clients write in a tight loop, the thread
+//! polls for their next records instead of sleeping.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +16,15 @@ const DELAY_DIVISOR: u32 = 4;
 /// The delay after a sync that took unusually long.
 const DELAY_MAX: Duration = Duration::from_millis(5);
 
+/// How long the thread polls after a sync: about the time in which a nearby client turns a reply into its next write.
+const POLL_TIME: Duration = Duration::from_micros(150);
+
 /// The clients that the next sync waits for.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Group {
     bytes: usize,
+    /// When their last sync ended.
+    ended: Instant,
     pub(super) until: Instant,
 }
 
@@ -26,12 +34,22 @@ impl Group {
     pub(super) fn after_sync(bytes: usize, began: Instant, ended: Instant) -> Self {
         let delay = ((ended - began) / DELAY_DIVISOR).min(DELAY_MAX);
         // Records differ in size, so the group counts as complete a little early.
-        Self { bytes: bytes - bytes / 16, until: ended + delay }
+        Self { bytes: bytes - bytes / 16, ended, until: ended + delay }
     }
 
     /// Whether a sync of `awaited_bytes` must still wait for more clients.
     pub(super) fn is_gathering(self, awaited_bytes: usize, now: Instant) -> bool {
         awaited_bytes < self.bytes && now < self.until
+    }
+
+    /// Whether a sync that begins `now` has followed so closely that polling for the next one pays. The limit allows for
+    /// the time that it took to wake the thread.
+    pub(super) fn is_in_tight_loop(self, now: Instant) -> bool {
+        now < self.ended + 2 * POLL_TIME
+    }
+
+    pub(super) fn is_worth_polling(self, now: Instant) -> bool {
+        now < self.ended + POLL_TIME
     }
 }
 

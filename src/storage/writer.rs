@@ -110,6 +110,8 @@ struct Writer {
     awaited_bytes: usize,
     /// The clients whose next writes the next sync expects.
     group: Option<Group>,
+    /// Whether to poll for their writes before sleeping.
+    polls: bool,
 }
 
 /// Creates the first segment and starts the thread.
@@ -142,6 +144,7 @@ pub(super) fn start(
         space_check_at: None,
         awaited_bytes: 0,
         group: None,
+        polls: false,
     };
     // The records that a salvage has skipped are a gap before the first segment.
     match writer.open_segment(options.salvage) {
@@ -202,6 +205,12 @@ impl Writer {
             if let Some(work) = self.take_due_work(&mut queue, now) {
                 return work;
             }
+            if self.polls && self.group.is_some_and(|it| it.is_worth_polling(now)) {
+                drop(queue);
+                thread::yield_now();
+                queue = shared.queue.lock();
+                continue;
+            }
             queue.sleep = if queue.chunks.is_empty() && self.batch_until.is_none() {
                 WriterSleep::UntilRecord
             } else {
@@ -255,6 +264,8 @@ impl Writer {
         self.batch_until =
             matches!(self.sync_policy, Sync::Interval(_)).then(|| now + WRITE_BATCH_WINDOW);
         self.awaited_bytes = std::mem::take(&mut queue.awaited_bytes);
+        self.polls =
+            self.awaited_bytes > 0 && self.group.is_some_and(|it| it.is_in_tight_loop(now));
         let sync_now = std::mem::take(&mut queue.must_sync) || self.awaited_bytes > 0;
         Some(Work {
             chunks: std::mem::take(&mut queue.chunks),

@@ -155,7 +155,7 @@ fn default_flags_survive_a_kill_with_shards() {
     default_flags_keep_what_was_acknowledged(3, &["--shards=4", "--replicas=2"]);
 }
 
-/// A peer has a write whose sync hangs, also if enough clients wait for the event loop to wait with them.
+/// A peer has a write whose sync hangs, also if many clients wait for it.
 #[test]
 fn pushes_do_not_wait_for_the_sync() {
     let fleet = Fleet::start(2, &["--interval=1h"]);

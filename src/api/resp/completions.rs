@@ -5,8 +5,6 @@
 //! if the loop is *parked* (asleep in its poll), and only once for everything queued until the loop drains the queue. A
 //! sync that releases 100 clients therefore costs one system call, or none if the loop is busy.
 //!
-//! While a sync is in flight, the event loop may wait for the sync alone and ignore its sockets (`await_sync`).
-//!
 //! Invariant: no wake-up is lost between the loop's last check of the queue and its parking. The loop sets `is_parked`
 //! before it checks for work, and a producer adds its work before it checks `is_parked`. All flags use one total order
 //! (`SeqCst`), so at least one of the two sees the other.
@@ -16,9 +14,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Wake;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use event_listener::{Event, Listener, listener};
 use mio::net::TcpStream;
 use mio::{Registry, Token as Source, Waker};
 
@@ -111,8 +108,6 @@ pub(super) struct Completions {
     broadcast_bytes: AtomicUsize,
     /// Whether the journal has synced or stopped since the event loop last drained the queue.
     has_synced: AtomicBool,
-    /// Notified when the journal syncs or stops.
-    sync_signal: Event,
     /// Whether a journal sync should wake the parked event loop.
     wakes_on_sync: AtomicBool,
     is_parked: AtomicBool,
@@ -126,7 +121,6 @@ impl Completions {
             queue: Mutex::default(),
             broadcast_bytes: AtomicUsize::new(0),
             has_synced: AtomicBool::new(false),
-            sync_signal: Event::new(),
             wakes_on_sync: AtomicBool::new(false),
             is_parked: AtomicBool::new(false),
             waker: Waker::new(registry, source)?,
@@ -189,16 +183,9 @@ impl Completions {
     /// Signals that the journal's durable position has advanced, or that the journal has stopped.
     pub(super) fn notify_synced(&self) {
         self.has_synced.store(true, Ordering::SeqCst);
-        self.sync_signal.notify(1);
         if self.wakes_on_sync.load(Ordering::SeqCst) {
             self.unpark();
         }
-    }
-
-    /// Blocks until the journal syncs or stops, ignoring all other events. Returns `false` on timeout.
-    pub(super) fn await_sync(&self, timeout: Duration) -> bool {
-        listener!(self.sync_signal => changed);
-        self.has_synced.load(Ordering::SeqCst) || changed.wait_timeout(timeout).is_some()
     }
 
     /// Takes the queue's content if it is exactly one short answer or, with `takes_messages`, one short broadcast. The
@@ -357,23 +344,5 @@ mod tests {
             completions.drain_into(&mut taken);
             assert_eq!(taken.len(), remaining);
         }
-    }
-
-    /// Waiting for a sync ends on a sync or on the timeout, but not on other completions.
-    #[test]
-    fn await_sync_is_woken_only_by_the_journal() {
-        let poll = Poll::new().unwrap();
-        let completions = Completions::new(poll.registry(), Source(0)).unwrap();
-        completions.push(Completion::Outcome(Token(0), Outcome::answered(Answer::Ok)));
-        assert!(!completions.await_sync(Duration::from_millis(1)));
-        std::thread::scope(|scope| {
-            for _ in 0..10_000 {
-                let journal = scope.spawn(|| completions.notify_synced());
-                // A lost notification makes this wait time out.
-                assert!(completions.await_sync(Duration::from_secs(20)));
-                assert!(completions.drain_into(&mut Vec::new()));
-                journal.join().unwrap();
-            }
-        });
     }
 }

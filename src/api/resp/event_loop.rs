@@ -10,12 +10,8 @@
 //! others. A batch releases the lock briefly after many commands or a long time.
 //!
 //! When it has nothing to do, the loop sleeps in the poll, and is then *parked*. Other threads and tasks pass it work
-//! as a [`Completion`] in its *completion queue*, which wakes it. The loop blocks elsewhere in two cases:
-//! - A few commands, such as `KEYS`, wait for a shard's lock if another thread has it. Most commands are retried later
-//!   instead.
-//! - If many clients wait for a journal sync, the loop briefly waits for it too, and reads no socket meanwhile. A write
-//!   that arrives during that sync would need the next one anyway. Reading it later costs it nothing, and makes the
-//!   next batch larger.
+//! as a [`Completion`] in its *completion queue*, which wakes it. The loop blocks elsewhere only in a few commands,
+//! such as `KEYS`, which wait for a shard's lock if another thread has it. Most commands are retried later instead.
 //!
 //! A reply is *deferred* if the shard delivers its outcome later, in a completion with the request's token. Until then,
 //! its connection is not served in further ticks. A reply that only waits for a journal sync is different: its
@@ -68,12 +64,6 @@ const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// current state. This is many round trips on a LAN.
 const FINAL_QUERY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How many connections must be waiting for a sync before the whole event loop waits for it.
-const SYNC_WAITERS_MIN: usize = 8;
-
-/// How long the event loop waits for a sync. The bound keeps a slow disk from delaying clients that only read.
-const SYNC_WAIT_MAX: Duration = Duration::from_millis(1);
-
 /// How many connections one tick serves. More would not make a batch cheaper, and each holds a 32 KiB buffer during the
 /// tick.
 const CONNECTIONS_PER_TICK_MAX: usize = 64;
@@ -112,9 +102,6 @@ pub(super) struct EventLoop {
     /// Passed to each batch. With it, the batch can have this loop woken when a shard's lock is free, instead of
     /// blocking on the lock.
     event_thread: EventThread,
-    /// Whether to wait for the next sync before parking, provided that there are `SYNC_WAITERS_MIN` waiters. Set if
-    /// most connections of the last tick wait for a sync.
-    should_await_sync: bool,
     /// The connection that each deferred reply belongs to.
     connections_by_token: foldhash::HashMap<Token, ConnectionId>,
     /// Connection deadlines as (time, index, client id), earliest first.
@@ -157,7 +144,6 @@ impl EventLoop {
             sync_waiters: VecDeque::new(),
             lock_waiters: BTreeSet::new(),
             message_receivers: BTreeSet::new(),
-            should_await_sync: false,
             connections_by_token: foldhash::HashMap::default(),
             timers: BinaryHeap::new(),
             reply_buffers: Vec::new(),
@@ -185,13 +171,6 @@ impl EventLoop {
 
     /// Prepares to park and returns the poll's timeout, which is zero if work is pending.
     fn prepare_to_park(&mut self) -> Option<Duration> {
-        // If most clients wait for the same sync, ignore the sockets until it ends. If that wait times out, the disk is
-        // slow: do not wait again until another tick leaves most of its connections waiting for a sync.
-        if self.should_await_sync && self.sync_waiters.len() >= SYNC_WAITERS_MIN {
-            // Pushes never wait for a sync.
-            pressure::stop_input();
-            self.should_await_sync = self.shared.thread.completions.await_sync(SYNC_WAIT_MAX);
-        }
         // A batch may delay the push of its writes to the peers, so that they can go out together with the next batch's
         // writes. If no further batch has come in time, push the delayed writes now.
         let pushes_due_at = self.shared.node().home().flush_pushes_if_due();
@@ -504,7 +483,6 @@ impl EventLoop {
         sync_position: Option<Position>,
         tick_began_at: Instant,
     ) {
-        let mut sync_waiter_count = 0;
         for &index in tick_indexes {
             let Some(connection) = connection_at(&mut self.connections, index) else {
                 continue;
@@ -513,12 +491,10 @@ impl EventLoop {
                 && let Some(sync_position) = sync_position
             {
                 self.sync_waiters.push_back((sync_position, connection.id()));
-                sync_waiter_count += 1;
             }
             connection.start_timing(tick_began_at);
             self.advance(index);
         }
-        self.should_await_sync = 2 * sync_waiter_count > tick_indexes.len();
     }
 
     /// Lets a connection send the replies that are ready, and carries out the action that it asks for next.
