@@ -140,7 +140,7 @@ fn a_backup_that_may_lack_writes_does_not_succeed(setup: Setup) {
     load(office, 0..80);
     let whole = back_up(laptop, &[]);
     assert!(whole.status.success() && whole.stdout.contains(" 80 keys"), "{}", whole.stderr);
-    let good = fs::read(&file).unwrap();
+    let good = fs::read(&file).expect("a backup");
 
     assert!(command(office, &["link", "cut", "n2"]).status.success());
     // The first attempt comes before the node has noticed the cut.
@@ -149,7 +149,9 @@ fn a_backup_that_may_lack_writes_does_not_succeed(setup: Setup) {
         assert!(partial.stderr.contains("n1"), "{}", partial.stderr);
         if setup.is_strong {
             assert_eq!(partial.status.code(), Some(7), "{}", partial.stderr);
-            assert!(partial.stderr.contains("--local") && fs::read(&file).unwrap() == good);
+            assert!(
+                partial.stderr.contains("--local") && fs::read(&file).expect("a backup") == good
+            );
         } else {
             assert_eq!(partial.status.code(), Some(5), "{}", partial.stderr);
             assert!(partial.stdout.contains(" 80 keys"), "{}", partial.stdout);
