@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use futures_lite::future::block_on;
 use quorumor::{Db, Error};
 
-use crate::common::fleet::{Fleet, await_highest_level};
+use crate::common::fleet::{Fleet, await_highest_level, command, run};
 use crate::common::{NodeProcess, PATIENCE, PROGRAM, eventually, needs};
 use crate::harness::Setup;
 
@@ -31,8 +31,20 @@ fn a_wrong_clock_changes_no_key_with_a_ttl(setup: Setup) {
     ask(right, "HSET {a}hash a 1 b 2");
     ask(right, "EXPIRE {a}hash 1800");
     eventually("the TTL to arrive", || (ask(wrong, "TTL {a}hash").len() == 4).then_some(()));
+    let (other, backup) = (NodeProcess::start("other", &[]), wrong.folder().join("backup"));
+    ask(&other, "HSET {a}hash old 0");
+    run(&other, &["backup", backup.to_str().unwrap()]);
     step_clock(wrong, 1);
     assert_refused(wrong, "HSET {a}hash c 3");
+    eventually("the verdict to name the clock", || {
+        wrong.status()["verdict"]["text"].as_str()?.contains("clock").then_some(())
+    });
+    let restored = command(wrong, &["restore", backup.to_str().unwrap()]);
+    assert!(
+        !restored.status.success() && restored.stderr.contains("clocks differ"),
+        "{}",
+        restored.stderr
+    );
     assert_refused(wrong, SCRIPT_WITH_TTL);
     assert_refused(
         wrong,

@@ -101,6 +101,8 @@ impl Diagnoser {
                 (Some(home.ledger().mode()), 0, Vec::from_iter(finding))
             }
         };
+        let clock_finding = replica::check_clock(home).filter(|_| mode == Some(Mode::Eventual));
+        findings.splice(..0, clock_finding.map(|finding| (None, finding)));
         findings.splice(..0, members.split_finding().map(|finding| (None, finding)));
         let split_warning = home.split_warning().filter(|_| home.awaits_strong());
         Self { members, now, mode, shard_count, findings, split_warning }

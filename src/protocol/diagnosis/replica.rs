@@ -66,6 +66,17 @@ pub(super) fn check_first_peer(shard: &Shard) -> Option<Finding> {
     Some(Finding::blocked(description, Some(Action::Other(advice))))
 }
 
+/// Returns a finding if the node doubts its clock. It leaves out the times, which would change the text every second.
+pub(super) fn check_clock(shard: &Shard) -> Option<Finding> {
+    shard.clock_doubt().map(|_| Finding {
+        service: Service::Degraded,
+        description:
+            "this node's clock disagrees with its peers', so it refuses writes that depend on a TTL"
+                .to_owned(),
+        action: Some(Action::Other("Correct the wrong clock (NTP)")),
+    })
+}
+
 /// Returns a finding if too few voters are reachable and able to vote to form a majority.
 pub(super) fn check_quorum(shard: &Shard, members: &Members) -> Option<Finding> {
     if shard.has_working_majority() || shard.ledger().voter_set.is_empty() || shard.is_recovering()

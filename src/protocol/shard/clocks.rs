@@ -26,6 +26,12 @@ impl Shard {
         self.state.peer_clocks_mut().use_control_shard(readings);
     }
 
+    /// Describes two clocks that disagree, if this node therefore doubts its own.
+    pub(crate) fn clock_doubt(&self) -> Option<String> {
+        let disagreement = self.state.clock_disagreement(self.state.wall())?;
+        Some(disagreement.skew.describe(|node| self.roster.label(node)))
+    }
+
     pub(super) fn record_peer_clock(&mut self, now: Time, peer: NodeId, handshake: &Handshake) {
         let wall = handshake.knows.as_ref().map_or(WallTime(0), |group_info| group_info.wall);
         self.state.peer_clocks_mut().record(now, peer, wall);
@@ -49,14 +55,11 @@ impl Shard {
 
     /// Tells the operator when the clocks begin to disagree, and when that ends.
     pub(super) fn warn_of_clocks(&mut self) {
-        let disagreement = self.state.clock_disagreement(self.state.wall());
-        if self.state.peer_clocks_mut().update_warning(disagreement.is_some())
-            && self.watches_clocks()
-        {
-            self.state.notify(match disagreement {
-                Some(disagreement) => Notice::Warning(format!(
-                    "{}. In eventual mode, this node refuses writes that depend on a TTL: correct the wrong clock (NTP)",
-                    disagreement.skew.describe(|node| self.roster.label(node))
+        let doubt = self.clock_doubt();
+        if self.state.peer_clocks_mut().update_warning(doubt.is_some()) && self.watches_clocks() {
+            self.state.notify(match doubt {
+                Some(clocks) => Notice::Warning(format!(
+                    "{clocks}. In eventual mode, this node refuses writes that depend on a TTL: correct the wrong clock (NTP)"
                 )),
                 None => Notice::Info("this node's clock is no longer in doubt".to_owned()),
             });

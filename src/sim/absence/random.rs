@@ -44,7 +44,7 @@ const TURNS_PER_KEY_SUFFIX: usize = 8;
 pub(crate) enum Scenario {
     /// Only commands that the model of the merge rules (`model`) supports, so that it can predict every reply.
     Merges,
-    /// Also `SET NX` and `EX`, `RENAME`, flushes, a second database, the default durability, and switches by restarts
+    /// Also `SET NX` and `EX`, `RENAME`, flushes, a second database, `Durability::Interval`, and switches by restarts
     /// with another `--consistency`. The model of the merge rules is not used; `losses` checks that no data is lost
     /// silently.
     Losses,

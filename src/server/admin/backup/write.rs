@@ -29,7 +29,9 @@ pub(crate) async fn write(
             if !guard.is_serving() {
                 break;
             }
-            if let Some(reason) = replica.growth_refusal() {
+            // A restore replaces the keys that have expired, so it depends on this node's clock unless it uses the log.
+            let clock_doubt = || guard.shard().clock_doubt().filter(|_| guard.is_direct());
+            if let Some(reason) = replica.growth_refusal().or_else(clock_doubt) {
                 return Err(RestoreError::Unwritable { reason });
             }
             guard.change(|shard, now, output| shard.restore(now, cells, BATCH_BYTES, total, output))
