@@ -80,6 +80,8 @@ struct InvitingMember {
     guest: JoiningProgram,
     #[serde(default)]
     allows_faults: bool,
+    #[serde(default)]
+    has_password: bool,
 }
 
 impl InvitingMember {
@@ -106,6 +108,7 @@ impl InvitingMember {
             data: data.map(|it| it.display().to_string()),
             guest: joining_program,
             allows_faults: settings.allow_faults,
+            has_password: settings.password_file().is_some(),
         })
     }
 }
@@ -270,7 +273,7 @@ fn encode_payload(member: &InvitingMember) -> Result<Vec<u8>, Exit> {
             member.secret_file.display()
         )));
     }
-    Ok(InvitationPayload::encode(&secret, &member.settings))
+    Ok(InvitationPayload::encode(&secret, &member.settings, member.has_password))
 }
 
 /// Formats the command that the user must run on each new machine.
@@ -283,6 +286,9 @@ fn instructions(
     let peer = if member.is_detected { as_peers(member.listen) } else { printable(&member.peer) };
     let cluster = printable(&member.cluster);
     let join = match member.guest {
+        JoiningProgram::Node if member.has_password => {
+            "quorumor node --join --requirepass-file FILE"
+        }
         JoiningProgram::Node => "quorumor node --join",
         JoiningProgram::FaceTwit if member.allows_faults => {
             "quorumor facetwit --join --allow-faults"

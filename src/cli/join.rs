@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Exit;
 use super::instance::Instance;
-use super::node::siblings;
+use super::node::{password, siblings};
 use super::settings::{LookOnLan, Settings};
 use super::stored::{self, JoinFiles};
 pub(super) use crate::embed::joined::code_heading;
@@ -121,8 +121,17 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
     // Check the directory first, so that a failure does not use up the code.
     let directory = stored::open_for_secret(data)?;
     check_unused(data, settings)?;
-    let Admission { inviter, secret, settings: shared_settings } =
+    let has_chosen_password =
+        password::with_remembered(settings.clone())?.requirepass_file.is_some();
+    let Admission { inviter, secret, settings: shared_settings, has_password } =
         redeem_code(settings, code).await?;
+    if has_password && !has_chosen_password {
+        return Err(Exit::Refused.because(
+            "the inviter guards the data with a password, and this node would serve it without one. Join with \
+             `quorumor node --join --requirepass-file FILE`, or with `--requirepass-file none` to do without. If the \
+             code was for one machine, `quorumor invite` prints a new one",
+        ));
+    }
     let mut local_settings =
         code_line + if program == JoiningProgram::FaceTwit { FACETWIT_MARK } else { "" };
     local_settings += &stored::name_toml(settings, data);

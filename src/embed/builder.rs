@@ -261,7 +261,7 @@ impl Builder {
         for (host, port) in peers {
             node.dial_host(&host, port);
         }
-        let inviter = Inviter::new(self.shared_toml(node.layout()));
+        let inviter = Inviter::new(self.shared_toml(node.layout()), self.password.is_some());
         Ok(Db::spawn(node, listeners, inviter))
     }
 

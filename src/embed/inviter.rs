@@ -15,13 +15,14 @@ use crate::task::{self, JoinHandle};
 pub(super) struct Inviter {
     /// The settings that all members must share, as TOML.
     settings: String,
+    has_password: bool,
     /// The task that serves the latest invitation.
     serving: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Inviter {
-    pub(super) fn new(settings: String) -> Self {
-        Self { settings, serving: Mutex::default() }
+    pub(super) fn new(settings: String, has_password: bool) -> Self {
+        Self { settings, has_password, serving: Mutex::default() }
     }
 
     /// Replaces the open invitation by one for up to `machines` machines, and returns its code.
@@ -50,7 +51,7 @@ impl Inviter {
                 "cannot listen on TCP {address}: {why}; free that port, or set `listen`"
             ))
         })?;
-        let payload = InvitationPayload::encode(secret, &self.settings);
+        let payload = InvitationPayload::encode(secret, &self.settings, self.has_password);
         *serving = Some(task::spawn(async move {
             let served = invitation.serve(&payload, machines, |(name, address)| match name {
                 Some(name) => log::info!("admitted {name:?} at {}", address.ip()),

@@ -36,6 +36,9 @@ pub(crate) struct InvitationPayload {
     secret: String,
     /// The settings that all members must share, as TOML.
     settings: String,
+    /// Whether the inviter guards its data with a password. The password itself stays there.
+    #[serde(default)]
+    has_password: bool,
 }
 
 /// The result of redeeming a code.
@@ -44,6 +47,8 @@ pub(crate) struct Admission {
     pub(crate) secret: Secret,
     /// The shared settings and the inviter as a peer, as TOML.
     pub(crate) settings: String,
+    /// Whether the inviter has a password. The new node must then not serve the data openly by default.
+    pub(crate) has_password: bool,
 }
 
 /// Why a code has not worked.
@@ -101,9 +106,10 @@ impl JoinFiles {
 }
 
 impl InvitationPayload {
-    pub(crate) fn encode(secret: &Secret, settings: &str) -> Vec<u8> {
-        let payload = Self { secret: secret.to_text(), settings: settings.to_owned() };
-        rmp_serde::to_vec_named(&payload).expect("two strings can be encoded")
+    pub(crate) fn encode(secret: &Secret, settings: &str, has_password: bool) -> Vec<u8> {
+        let payload =
+            Self { secret: secret.to_text(), settings: settings.to_owned(), has_password };
+        rmp_serde::to_vec_named(&payload).expect("strings and a flag can be encoded")
     }
 }
 
@@ -141,14 +147,19 @@ pub(crate) async fn redeem(
         };
         addresses = invitation::browse(listen).await;
     };
-    let InvitationPayload { secret, mut settings } =
+    let InvitationPayload { secret, mut settings, has_password } =
         crate::msgpack::decode_named(&payload).map_err(|_| JoinError::Unreadable)?;
     // Name the inviter as a peer, unless its address is IPv6 link-local: that needs a zone, which is not stored.
     if inviter.is_ipv4() || !is_link_local(inviter.ip()) {
         settings =
             format!("peer = [\"{}\"]\n{settings}", SocketAddr::new(inviter.ip(), inviter.port()));
     }
-    Ok(Admission { inviter, secret: secret.parse().map_err(|_| JoinError::Unreadable)?, settings })
+    Ok(Admission {
+        inviter,
+        secret: secret.parse().map_err(|_| JoinError::Unreadable)?,
+        settings,
+        has_password,
+    })
 }
 
 /// Returns the comment line that begins the settings file. It names `code`, so that a restart with the same code

@@ -81,7 +81,7 @@ impl Running {
         self.after(start).split([' ', '/']).next().unwrap().to_owned()
     }
 
-    fn code(&self) -> String {
+    pub(crate) fn code(&self) -> String {
         self.after("enter the code ")
     }
 
@@ -117,6 +117,17 @@ fn a_node_that_cannot_print_keeps_running() {
     });
     let refused = home.command("b", "invite --expires 3h").stderr(closed()).status().unwrap();
     assert_eq!(refused.code(), Some(2));
+}
+
+#[test]
+fn a_member_that_ran_only_as_a_later_instance_is_remembered() {
+    let home = Home::new();
+    drop(home.node("right", "--create --instance 2"));
+    let refused =
+        finish(&mut home.command("wrong", &format!("node {} --resp 0 --http 0", listen())));
+    assert_eq!(refused.status.code(), Some(7), "{}", refused.stderr);
+    assert!(refused.stderr.contains("quorumor-data-2"), "{}", refused.stderr);
+    assert!(!home.node("right", "--instance 2").said().contains("earlier"));
 }
 
 #[test]
@@ -274,10 +285,21 @@ fn a_new_instance_waits_for_a_stopped_one_that_has_the_data() {
         };
         let first = home.node("a", flags);
         eventually("a write", || run(&first, "set k kept").status.success().then_some(()));
+        eventually("the directory to record that it has data", || {
+            let record = fs::read(home.folder("a").join("quorumor-data/cluster.blob")).ok()?;
+            record.windows(9).any(|it| it == b"has_data\xc3").then_some(())
+        });
         drop(first);
         let second = home.node("a", "--instance 2");
-        let refused = run(&second, "set k lost");
-        assert!(!refused.status.success(), "{flags}: {}", refused.stdout);
+        second.after("waits for instance 1");
+        for line in ["set k lost", "get k --all"] {
+            let refused = run(&second, line);
+            assert!(
+                !matches!(refused.status.code(), Some(0 | 4)),
+                "{flags} {line}: {}",
+                refused.stdout
+            );
+        }
         let _first = home.node("a", flags);
         eventually("the key", || (run(&second, "get k").stdout == "kept").then_some(()));
     }

@@ -127,6 +127,26 @@ fn a_password_stays_until_it_is_removed() {
 }
 
 #[test]
+fn a_node_that_joins_a_guarded_cluster_must_choose_a_password() {
+    let home = home_with_passwords();
+    let first = home.node("a", "--create --requirepass-file password");
+    assert!(first.after("--join ").contains("--requirepass-file FILE"), "{}", first.said());
+    let (code, peer) = (first.code(), first.address("  peers  "));
+    let join = format!("--join {code} --peer {peer}");
+    let refused =
+        finish(&mut home.command("b", &format!("node {} --resp 0 --http 0 {join}", listen())));
+    assert_ends(refused, 7, "--requirepass-file");
+    assert!(!home.folder("b").join("quorumor-data/joined.secret").exists());
+    let loopback = ([127, 0, 0, 1], 0).into();
+    let embedded = Db::builder("db").listen(loopback).peer(&peer).join(&code);
+    let error = block_on(embedded.clone().redis(loopback).start()).unwrap_err();
+    assert!(error.to_string().contains("password"), "{error}");
+    block_on(block_on(embedded.start()).unwrap().close());
+    assert!(needs_password(&home.node("b", &format!("{join} --requirepass-file ../a/other"))));
+    assert!(!needs_password(&home.node("c", &format!("{join} --requirepass-file none"))));
+}
+
+#[test]
 fn another_instance_takes_the_password() {
     for secret in ["", "--create"] {
         let home = home_with_passwords();

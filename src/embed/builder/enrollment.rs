@@ -156,9 +156,16 @@ impl Builder {
         let this_machine =
             self.peers.is_empty().then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, PEER_PORT)));
         let lan = (self.peers.is_empty() && self.has_discovery()).then(|| self.listen_address());
-        joined::redeem(code, &self.name, Vec::from_iter(this_machine), peer_addresses, lan)
-            .await
-            .map_err(Error::start)
+        let admission =
+            joined::redeem(code, &self.name, Vec::from_iter(this_machine), peer_addresses, lan)
+                .await
+                .map_err(Error::start)?;
+        if admission.has_password && self.password.is_none() && self.redis.or(self.http).is_some() {
+            return Err(Error::Invalid(
+                "the inviter guards the data with a password: set `password`, or open no `redis` or `http` listener".to_owned(),
+            ));
+        }
+        Ok(admission)
     }
 
     /// Fills the settings that the program has not set from `toml`. With `adopts_peers`, that includes the peers.
