@@ -25,11 +25,13 @@ pub(in crate::cli) struct PreviousDirectory {
 impl PreviousDirectory {
     /// Returns the recorded directory if it still exists, and is not the one of `settings`. An in-memory node has none.
     pub(in crate::cli) fn find(settings: &Settings) -> Option<Self> {
-        settings.data_directory()?;
-        let current = settings.first_directory().canonicalize().ok();
+        let current = [settings.data_directory()?, settings.first_directory()]
+            .map(|it| it.canonicalize().ok());
         let path = text::read(&record_path()?, SMALL_FILE_BYTES_MAX).ok()?;
-        let recorded =
-            Path::new(&path).canonicalize().ok().filter(|it| Some(it) != current.as_ref())?;
+        let recorded = Path::new(&path)
+            .canonicalize()
+            .ok()
+            .filter(|it| !current.iter().flatten().any(|own| own == it))?;
         let has_secret = JoinFiles::JOINED.secret_file(&recorded).exists()
             || ClusterRecord::read(&recorded).is_some_and(|it| it.had_secret());
         Some(Self { path, is_preferred: has_secret && settings.secret_file.is_none() })
@@ -77,8 +79,8 @@ pub(super) fn replace_record(settings: &Settings) -> Option<PreviousDirectory> {
     let previous = PreviousDirectory::find(settings);
     if !previous.as_ref().is_some_and(|it| it.is_preferred) {
         // An in-memory node records nothing.
-        settings.data_directory()?;
-        write_record(settings.first_directory());
+        let (own, first) = (settings.data_directory()?, settings.first_directory());
+        write_record(if is_new(first) { own } else { first });
     }
     previous
 }

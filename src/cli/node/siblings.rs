@@ -210,13 +210,17 @@ pub(super) fn add_peers_and_shared_settings(settings: Settings) -> Settings {
     let peer = |address: SocketAddr| {
         Some(PeerAddress { host: address.ip().to_string(), port: address.port() })
     };
-    let stopped = stopped_source(&settings).map(|it| it.record.listen);
+    let stopped = stopped_source(&settings).map(|Sibling { instance, record, .. }| {
+        log::warn!(
+            "this node is empty, and waits for instance {instance}, which has data: start that one"
+        );
+        record.listen
+    });
     settings.peer.extend(running_addresses(&settings).into_iter().chain(stopped).map(peer));
     settings
 }
 
-/// Warns if a related instance runs without this node's secret or password, or has data but is stopped while this node
-/// is empty.
+/// Warns if a related instance runs without this node's secret or password.
 fn warn_about_siblings(settings: &Settings) {
     let related = Vec::from_iter(siblings(settings).into_iter().filter(|it| it.is_related));
     let lacks_secret = |it: &&Sibling| it.is_running && it.record.secret_file.is_none();
@@ -236,11 +240,6 @@ fn warn_about_siblings(settings: &Settings) {
     {
         log::warn!(
             "instance {instance} runs without a password: restart it, and it takes this node's"
-        );
-    }
-    if let Some(Sibling { instance, .. }) = stopped_source(settings) {
-        log::warn!(
-            "this node is empty, and waits for instance {instance}, which has data: start that one"
         );
     }
 }

@@ -18,10 +18,12 @@ use crate::api::http::response::{Body, json};
 use crate::lock::Mutex;
 use crate::protocol::command::operation::{Answer, Expiry, Operation, Text, When};
 use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::model::stamp::Dot;
+use crate::server::admin::diagnosis;
 use crate::server::requests::listing::{self, Page};
 use crate::server::rpc::member::RecordsQuery;
-use crate::server::{Cluster, ConflictWrite, Exact, KeyCopy, Likeness, Omitted, Version};
+use crate::server::{Cluster, ConflictWrite, Exact, KeyCopy, Likeness, Node, Omitted, Version};
 use crate::task;
 
 /// How long the dashboard waits for a write to reach a member.
@@ -229,6 +231,15 @@ pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> 
         key: Exact,
     }
     let key = action::key(action::read_json::<Inspect>(body).await?.key)?;
+    // An empty node that has met no peer would report the key as missing at all replicas.
+    let is_waiting =
+        |node: &&Node| node.router().state().service == ServiceState::Wait(Wait::FirstPeer);
+    if let Some(node) = cluster.nodes().first().filter(is_waiting) {
+        return Err(Failure::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            diagnosis::first_peer_failure(node.admin()),
+        ));
+    }
     // `likeness` compares a copy with the one that has the highest stamp. Copies that are not known to differ share a
     // `group`.
     let copies = cluster.copies(&key).await;
