@@ -220,6 +220,13 @@ impl Selection<'_> {
         let mut messages =
             Vec::from_iter(messages.map(|it| Arrow::of(it, self.conversation, self.start)));
         messages.sort_by(|one, other| one.sent_ms.total_cmp(&other.sent_ms));
+        // A voter can send another write in one message with its vote. For this write, that message is the vote.
+        let proposal = messages.iter().position(|it| it.kind == Kind::Proposal);
+        for arrow in messages.iter_mut().skip(proposal.unwrap_or(usize::MAX)) {
+            if arrow.kind == Kind::Forward && Some(arrow.to) == primary {
+                arrow.kind = Kind::Vote;
+            }
+        }
         let peer = |(place, _): &(Place, _)| Peer {
             name: peers[place.0].name.clone(),
             stored_ms: self.ms(*place),
