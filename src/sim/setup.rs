@@ -13,7 +13,7 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::overlay::Overlay;
-use crate::protocol::model::level::{LEVEL_30, LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_29, LEVEL_30, LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::model::time::{Time, WallTime};
 #[cfg(test)]
 use crate::protocol::shard::InjectedBug;
@@ -185,7 +185,7 @@ impl Setup {
         let (node, error) = (rng.usize(..plan.nodes), rng.i64(100..CLOCK_ERROR_MILLISECONDS_MAX));
         let error = if rng.u8(..3) == 0 { error } else { -error };
         let has_virtual_machine =
-            self.is_always_strong && self.level >= LEVEL_30 && matches!(plan.seed % 8, 0 | 3 | 4);
+            self.is_always_strong && self.level >= LEVEL_29 && matches!(plan.seed % 8, 0 | 3 | 4);
         let paused_node =
             |(_, act): &(_, Act)| if let Act::Pause(node) = act { Some(*node) } else { None };
         self.virtual_machine_node =
