@@ -105,7 +105,7 @@ impl WritePath<'_> {
         outcome_of_write(written, Answer::Ok)
     }
 
-    /// Notes that a client's reply depends on the output's records. Housekeeping has no reply, and so causes no sync.
+    /// Notes that a client's reply depends on the output's records. An eviction has no reply, and so causes no sync.
     #[inline]
     fn await_sync(&self, written: &WriteResult, output: &mut Output) {
         output.append.awaited |= matches!(written, Ok(Some(_))) && self.state.has_journal();
@@ -185,6 +185,8 @@ impl WritePath<'_> {
             return;
         };
         if let Some((stamp, dot)) = self.write_internal(now, [cell], output) {
+            // Peers purge keys by this promise, so it is synced like a client's write. That happens only every few seconds.
+            output.append.awaited |= self.state.has_journal();
             output.events.push(Event::Claimed { dot });
             self.expiry.record_published(self.state, now, watermark, stamp);
         }
