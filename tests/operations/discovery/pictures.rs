@@ -38,10 +38,14 @@ struct Post {
 }
 
 impl Post {
-    /// A PNG followed by random bytes, as in a motion photo.
+    /// A PNG whose last chunk of pixels is random bytes. The server stores such a chunk without decoding it.
     fn new(profile: &'static str) -> Self {
-        let mut picture = include_bytes!("../../../src/facetwit/assets/sea.png").to_vec();
-        picture.resize_with(PICTURE_BYTES, || fastrand::u8(..));
+        let sea = include_bytes!("../../../src/facetwit/assets/sea.png");
+        let (pixels, end) = sea.split_at(sea.len() - 12);
+        let mut picture = [pixels, &(PICTURE_BYTES as u32).to_be_bytes(), b"IDAT"].concat();
+        // The 4 further bytes stand for the chunk's checksum.
+        picture.resize_with(picture.len() + PICTURE_BYTES + 4, || fastrand::u8(..));
+        picture.extend(end);
         Self { profile, hash: HEXLOWER.encode(digest(&SHA256, &picture).as_ref()), picture }
     }
 
