@@ -232,7 +232,8 @@ fn a_node_that_missed_the_end_of_a_comparison_leaves_a_later_switch_alone() {
 
 #[test]
 fn a_running_cluster_is_retuned_for_each_point() {
-    let fleet = Fleet::start(4, &[]);
+    // The times that this compares must not depend on the machine's disk.
+    let fleet = Fleet::start(4, &["--durability=interval"]);
     await_links(&fleet.nodes);
     let measure = |flags: &str| {
         let words = format!(
