@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::common::fleet::{
-    Fleet, await_highest_level, await_mode, await_voters, command, load, pipeline, run, switch,
+    Fleet, await_highest_level, await_voters, command, load, pipeline, run, switch,
 };
 use crate::common::watch::Watch;
 use crate::common::{NodeProcess, eventually};
@@ -110,7 +110,7 @@ fn a_copy_is_not_replaced_from_a_node_that_restarts_empty() {
     std::fs::remove_dir_all(fleet.nodes[1].folder().join("quorumor-data")).unwrap();
     let waiting = Watch::start(&fleet.nodes[1], &["k", "--initial", "--once", "--timeout=5m"]);
     fleet.nodes[1].start_again(&[]);
-    await_mode(&fleet.nodes[1], "eventual");
+    eventually("its wait", || fleet.nodes[1].status().to_string().find("first-peer"));
     let watch = Watch::start(&fleet.nodes[1], &["--initial"]);
     assert_eq!(lines(&watch.read_until("out", "event", 1))[0]["event"], "gap");
     fleet.nodes[0].start_again(&[]);
