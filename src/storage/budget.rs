@@ -163,13 +163,15 @@ impl Budget {
     ///
     /// If the records of a flush fit, deleting is sure to end the shortage. The journal then gets its share, the deletes'
     /// own records, and as much as the state shrinks. Otherwise it takes only deletes that free far more than they cost.
-    /// Those of small keys would take the snapshot's space as fast as they shrink the state.
+    /// Those of small keys would take the snapshot's space as fast as they shrink the state. Its advance for them is
+    /// reduced by what the snapshot lacked from the start, or each restart would grant it again.
     fn bytes_for_deletes(self, began: &Shortage, flush: i64, expected_files: i64) -> i64 {
         let freed = began.budget.state - self.state;
         if expected_files + flush + SPARE_BYTES / 2 <= self.total {
             SHARE_MARGINS * self.margin() + (began.estimate.flush - flush).max(0) + freed
         } else {
-            self.margin() / 2 + freed / 4
+            let advance = self.margin() / 2 + began.budget.room().min(0);
+            advance.max(self.margin() / 16) + freed / 4
         }
     }
 
