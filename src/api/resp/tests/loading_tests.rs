@@ -46,6 +46,9 @@ fn a_full_journal_queue_holds_writes_but_not_reads_or_deletes() {
     let node = task::block_on(Node::start(config)).unwrap();
     let listener = start_listener_at(&node, Settings::default());
     let [mut writer, mut other] = [(); 2].map(|()| Client::connect(&listener));
+    // An event loop registers a callback with the journal as it starts, which the stall below would block.
+    writer.check("PING", "+PONG\r\n");
+    other.check("PING", "+PONG\r\n");
 
     let stall = stall_disk(&node);
     // Fill the journal's queue, whose limit is 8 MiB under this memory limit. A node is *crowded* when its disk is so
