@@ -95,7 +95,7 @@ pub(crate) async fn measure_point(
         for node in 0..point.initial_node_count() {
             testbed.launch(node).await?;
         }
-        let mut run = driver::measure(&testbed, point, &testbed.run_state).await?;
+        let mut run = Box::pin(driver::measure(&testbed, point, &testbed.run_state)).await?;
         // Record how closely the emulation kept to the profile's delays.
         let emulations =
             testbed.running_nodes().into_iter().filter_map(|node| node.config().emulation.clone());
