@@ -11,7 +11,7 @@ use serde_json::json;
 use super::Exit;
 use super::client::{FetchError, HttpArgs, post_up_to};
 use super::exit::print;
-use crate::protocol::model::conflict::RECORDS_PER_KEY_MAX;
+use crate::protocol::model::conflict::{BYTES_MAX, KEYS_KEPT, RECORDS_PER_KEY_MAX};
 use crate::server::Exact;
 use crate::text::{counted, printable, quoted_start};
 
@@ -31,7 +31,7 @@ const RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// Lists the writes that lost to a concurrent write, with their values.
 ///
 /// In eventual mode, two nodes can write one key without having seen each other's write. The higher stamp wins, and the
-/// other value is discarded. Each node records what it sees lose: the latest 8 conflicts of about 1,000 keys, in 16
+/// other value is discarded. Each node records what it sees lose: the latest 8 conflicts of each of 10,000 keys, in 16
 /// MiB. This command asks all members, and exits with 5 if one does not answer.
 #[derive(Debug, Args)]
 pub(super) struct ConflictsArgs {
@@ -174,8 +174,10 @@ fn format_conflicts(conflicts: Vec<Conflict>, dropped: u64) -> String {
         (1, 0) => text,
         (_, 0) => format!("{text}{count} conflicts\n"),
         _ => format!(
-            "{text}{}. At least {dropped} more, of any key, found no room: a node keeps {RECORDS_PER_KEY_MAX} per key.\n",
-            counted(count, "conflict")
+            "{text}{}. At least {dropped} more, of any key, found no room: a node keeps the records of \
+             its latest {KEYS_KEPT} keys, up to {RECORDS_PER_KEY_MAX} of each, in at most {} MiB.\n",
+            counted(count, "conflict"),
+            BYTES_MAX >> 20
         ),
     }
 }

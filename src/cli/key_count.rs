@@ -30,15 +30,12 @@ impl KeyCount {
         for key_cells in
             cells.chunk_by(|BackedUp(one), BackedUp(next)| one.cell.key == next.cell.key)
         {
-            let (mut has_value, mut has_expired) = (false, false);
-            for BackedUp(kept) in key_cells {
-                let Some(value) = kept.cell.content.value() else { continue };
-                self.values += 1;
-                match Role::of(&kept.cell.field) {
-                    Role::Deadline => has_expired = role::deadline(value) <= now.0,
-                    _ => has_value = true,
-                }
-            }
+            let cells = || key_cells.iter().map(|BackedUp(kept)| (kept.stamp, &kept.cell));
+            let live = || cells().filter(|(_, cell)| cell.content.value().is_some());
+            let has_value = live().any(|(_, cell)| Role::of(&cell.field) != Role::Deadline);
+            let deadline = role::visible_deadline(cells()).and_then(|(_, deadline)| deadline);
+            let has_expired = deadline.is_some_and(|deadline| deadline <= now.0);
+            self.values += live().count() as u64;
             self.keys += u64::from(has_value && !has_expired);
             self.deleted += u64::from(!has_value);
         }

@@ -22,7 +22,7 @@ use super::world::{World, index_of};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::{Answer, Mode};
 use crate::protocol::model::config::Durability;
-use crate::protocol::model::level::{LEVEL_28, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_28, LEVEL_30};
 use crate::protocol::model::time::Time;
 use crate::protocol::profile::Profile;
 use crate::protocol::wire::outcome::Token;
@@ -430,12 +430,12 @@ fn a_forwarded_lock_survives_its_voter() {
 
 /// From wire level 29, before a voter replies to a command that sets a TTL, it checks that it has not counted the TTL
 /// from too early a time. It uses clock readings that travel with its proposal. This test compares latency and message
-/// counts with level 28, which has no such check.
+/// counts at level 30 with those at level 28, which writes the same cells and has no such check.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
     for (voters, profile) in [(3, "lan"), (5, "lan"), (3, "wifi")] {
-        let [without_check, with_check] = [LEVEL_28, LEVEL_MAX].map(|level| {
+        let [without_check, with_check] = [LEVEL_28, LEVEL_30].map(|level| {
             let mut cluster =
                 TimingCluster::with_setup(false, voters, profile, |setup| setup.level = level);
             cluster.refresh_clock_readings();

@@ -25,6 +25,7 @@ mod fill;
 mod input;
 mod install;
 mod members;
+mod merges;
 mod metrics;
 mod operator;
 mod promises;

@@ -146,8 +146,16 @@ impl<'a> MergedOrphans<'a> {
             .collect();
         // If several orphans have the same field, the map `cells` keeps the one that comes last. So sort by stamp, but
         // put the adds of set members at the end: an add wins over a removal, whatever the stamps.
+        // Likewise the longest deadline comes last, of those that no other orphan has overwritten.
+        surviving.retain(|(stamp, field, _)| {
+            role_of(field) != Role::Deadline
+                || !orphans.iter().any(|(later, other, _)| other == field && later > stamp)
+        });
         surviving.sort_by_key(|(stamp, field, content)| {
-            (role_of(field) == Role::Set && content.value().is_some(), *stamp)
+            let value = content.value();
+            let deadline = value.filter(|_| role_of(field) == Role::Deadline);
+            let is_add = role_of(field) == Role::Set && value.is_some();
+            (is_add, deadline.map(|it| role::deadline_rank(*stamp, it)), *stamp)
         });
         let values = surviving.iter().filter(|(.., content)| content.value().is_some());
         let newest = values.filter_map(|(stamp, field, _)| Some((*stamp, kind_of(field)?))).max();
@@ -229,10 +237,9 @@ impl<'a> MergedOrphans<'a> {
             // turned that version into a merged count.
             Some((value, _)) => role::is_merged_count(&Content::from(value)),
             // The key has no version of this count. If the orphan's total includes earlier increments, the cluster may
-            // have deleted or merged those. So only a count that began with the orphan's own write is safe. Such a
-            // count stores no start stamp.
+            // have deleted or merged those. So only a count that began with the orphan's own write is safe.
             None => {
-                !role::lacks_start_stamp(content)
+                !role::is_first_version(content)
                     || view.cell(&Field::whole_key()).is_some_and(is_not_a_number)
             }
         }
@@ -350,9 +357,10 @@ impl<'a> MergedOrphans<'a> {
             })?;
         }
         let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
-        match deadline.map(|(_, content)| content.value()) {
-            Some(Some(value)) if cx.kind(key).is_some() => cx.expire(key, role::deadline(value)),
-            // The orphan removes the TTL, as `PERSIST` or emptying the key does.
+        match deadline.map(|(_, content)| content.value().map(role::deadline)) {
+            Some(Some(Some(deadline))) if cx.kind(key).is_some() => cx.expire(key, deadline),
+            Some(Some(None)) => drop(cx.persist(key)),
+            // The orphan removes the TTL, as emptying the key does.
             Some(None) => cx.remove_any_ttl(key),
             _ => {}
         }
@@ -425,15 +433,21 @@ fn member_of(field: &Field) -> Option<&[u8]> {
 }
 
 /// Returns one field for all adds of a set member. Each origin that adds a member has its own field, so this replaces
-/// the origin in the field by 0. Returns any other field unchanged.
+/// the origin in the field by 0. All deadlines likewise get one field. Returns any other field unchanged.
 fn canonical_field(field: &Field) -> Field {
-    member_of(field).map_or_else(|| field.clone(), |member| role::set_field(member, Origin(0)))
+    match member_of(field) {
+        Some(member) => role::set_field(member, Origin(0)),
+        None if role_of(field) == Role::Deadline => role::shared_deadline_field(),
+        None => field.clone(),
+    }
 }
 
 /// Returns the value in a field and its stamp. For a set member, returns the newest add.
 fn visible_cell<'a>(view: VisibleKey<'a>, field: &Field) -> Option<(&'a [u8], Stamp)> {
-    if role_of(field) != Role::Set {
-        return view.cell(field);
+    match role_of(field) {
+        Role::Set => {}
+        Role::Deadline => return view.deadline_cell(),
+        _ => return view.cell(field),
     }
     let adds = view.add_dots(role::set_prefix_of(field.as_bytes()));
     adds.filter_map(|(add, _)| view.cell(&add)).max_by_key(|(_, stamp)| *stamp)
@@ -443,6 +457,7 @@ fn visible_cell<'a>(view: VisibleKey<'a>, field: &Field) -> Option<(&'a [u8], St
 fn looks_the_same(field: &Field, one: Option<&[u8]>, other: Option<&[u8]>) -> bool {
     match role_of(field) {
         Role::Count => one.map(role::count_total) == other.map(role::count_total),
+        Role::Deadline => one.and_then(role::deadline) == other.and_then(role::deadline),
         _ => one == other,
     }
 }

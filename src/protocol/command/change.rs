@@ -97,8 +97,12 @@ impl Change {
             (true, _, true) => ("set", '$'),
             (true, _, false) => return Some(Self::DELETED),
             (_, Role::Count, true) => ("incrby", '$'),
-            (_, Role::Deadline, true) => ("expire", 'g'),
-            (_, Role::Deadline, false) => ("persist", 'g'),
+            (_, Role::Deadline, _) => match content.value().map(role::deadline) {
+                Some(Some(_)) => ("expire", 'g'),
+                // The removal of one origin's deadline is part of another change.
+                None if bytes != role::SHARED_DEADLINE => return None,
+                _ => ("persist", 'g'),
+            },
             (_, Role::Hash, true) => ("hset", 'h'),
             (_, Role::Hash, false) => ("hdel", 'h'),
             (_, Role::Set, true) => ("sadd", 's'),
@@ -142,7 +146,7 @@ impl Told {
         };
         let value = content.value().and_then(|value| match role {
             Role::Set => None,
-            Role::Deadline => Some(role::deadline(value).to_string().into_bytes()),
+            Role::Deadline => role::deadline(value).map(|it| it.to_string().into_bytes()),
             Role::Count => Some(role::count_total(value).to_string().into_bytes()),
             Role::Sorted => Some(role::score(value).to_string().into_bytes()),
             Role::EndMarker | Role::Hash | Role::List | Role::Other => Some(value.to_vec()),
@@ -184,7 +188,8 @@ mod tests {
             decode(role::sorted_field(b"m"), Some(&score)),
             ("zadd", some("m"), some("1.5"))
         );
-        let deadline = role::deadline_value(12);
-        assert_eq!(decode(role::deadline_field(), Some(&deadline)), ("expire", None, some("12")));
+        let (deadline, own) = (12u64.to_be_bytes(), role::deadline_field(Origin(1)));
+        assert_eq!(decode(own.clone(), Some(&deadline)), ("expire", None, some("12")));
+        assert_eq!(decode(own, Some(b"")), ("persist", None, None));
     }
 }

@@ -23,8 +23,8 @@ use super::context::{Context, Effects};
 use super::direct::{self, ArgumentList};
 use super::flush::{self, Flush};
 use super::operation::{
-    self, Answer, Argument, BATCH_MAX, ClockDoubt, Execution, Keys, Mode, Moment, Operation,
-    Refused, Text, Version, Why,
+    self, Answer, Argument, BATCH_MAX, ClockDoubt, Execution, Keys, MergeRules, Mode, Moment,
+    Operation, Refused, Text, Version, Why,
 };
 use super::parse::Flags;
 use super::script::Invocation;
@@ -451,23 +451,26 @@ impl<'a> Task<'a> {
         self.perform_and_finish(self.begin(store, moment, mode, origin, is_out_of_memory))
     }
 
-    /// Like [`Self::execute`] in eventual mode, at a node whose clock is in doubt. `latest` is the latest time on any
-    /// linked node's clock. Returns `None` if the task is a write that depends on which clock is right.
-    pub(crate) fn execute_doubting_clock(
+    /// Like [`Self::execute`] in eventual mode, by the `rules` of the cluster's level. At a node whose clock is in
+    /// doubt, `latest_clock` is the latest time on any linked node's clock. Returns `None` if the task is then a write
+    /// that depends on which clock is right.
+    #[inline]
+    pub(crate) fn execute_eventually(
         &self,
         store: &Store,
         moment: Moment,
-        origin: Origin,
+        (origin, rules): (Origin, MergeRules),
         is_out_of_memory: bool,
-        latest: WallTime,
+        latest_clock: Option<WallTime>,
     ) -> Option<TaskResult> {
-        let doubt = ClockDoubt::new(latest);
-        let mut cx = self.begin(store, moment, Mode::Eventual, origin, is_out_of_memory);
         // An eviction may delete any key, and must go on.
-        if self.step.is_write() && !matches!(self.step, Step::Evict { .. }) {
-            cx.clock_doubt = Some(&doubt);
-        }
-        Some(self.perform_and_finish(cx)).filter(|_| !doubt.affects_task())
+        let doubt = latest_clock
+            .filter(|_| self.step.is_write() && !matches!(self.step, Step::Evict { .. }))
+            .map(ClockDoubt::new);
+        let mut cx = self.begin(store, moment, Mode::Eventual, origin, is_out_of_memory);
+        (cx.rules, cx.clock_doubt) = (rules, doubt.as_ref());
+        let result = self.perform_and_finish(cx);
+        (!doubt.is_some_and(|it| it.affects_task())).then_some(result)
     }
 
     /// Prepares the task's execution under the shard's lock.
@@ -482,6 +485,7 @@ impl<'a> Task<'a> {
     ) -> Execution<'s> {
         let mut cx = Execution::new(store.reader(), Some(store), moment, mode, origin.into());
         cx.context = Context { is_full: is_out_of_memory || self.context.is_full, ..self.context };
+        cx.rules = MergeRules::at(self.context.level, None);
         cx.enable_event_hints();
         cx
     }

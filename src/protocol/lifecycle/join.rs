@@ -540,11 +540,10 @@ impl Join<'_> {
             self.copy.latest_by_origin.get(&owner).copied(),
             Some((dot.seq, stamp.lamport)),
         ];
-        // `count_start` is the Lamport counter of the count's first increment. A count without a start stamp has no
-        // earlier version.
+        // `count_start` is the Lamport counter of the count's first increment.
         let count_start =
-            role::superseding_threshold(role::Role::Count, *stamp, &cell.content).lamport.0;
-        role::lacks_start_stamp(&cell.content)
+            role::first_increment(cell.content.value().unwrap_or_default(), *stamp).lamport.0;
+        role::is_first_version(&cell.content)
             || known_versions
                 .into_iter()
                 .flatten()

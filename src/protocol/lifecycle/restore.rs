@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::protocol::model::cell::{CellWrite, Content, Key, StoredCell};
 use crate::protocol::model::role;
-use crate::protocol::model::stamp::{Dot, Epoch};
+use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
@@ -200,7 +200,7 @@ pub fn record(cells: Vec<BackedUp>, append: &mut Append) {
 pub(crate) fn select_missing(
     state: &Replicated,
     wall: WallTime,
-    cells: Vec<BackedUp>,
+    mut cells: Vec<BackedUp>,
     counts: &mut Restored,
 ) -> (Vec<CellWrite>, Vec<StoredCell>) {
     let is_known = |stored: &StoredCell| {
@@ -214,13 +214,22 @@ pub(crate) fn select_missing(
             || role::is_merged_count_cell(cell)
                 && state.store().reader().has_stored_value(&cell.key)
     };
+    let visible_ttl = role::visible_deadline(cells.iter().map(|it| (it.0.stamp, &it.0.cell)));
+    cells.retain_mut(|BackedUp(stored)| {
+        let is_kept = stored.cell.content == Content::Tombstone
+            || stored.cell.key.is_internal()
+            || keep_as_shared_ttl(stored.stamp, &mut stored.cell, visible_ttl);
+        *(if is_known(stored) { &mut counts.known } else { &mut counts.older }) +=
+            u64::from(!is_kept);
+        is_kept
+    });
     let live: Vec<_> = cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0).collect();
     // `all` is true for an empty list, so `live[0]` is reached only if it exists.
     let is_other_key = !live.iter().all(|stored| is_known(stored))
         && state.store().reader().contains(&live[0].cell.key, wall)
         && !is_same_key(state, wall, &live);
     let mut missing = Vec::new();
-    for BackedUp(stored) in cells {
+    for BackedUp(mut stored) in cells {
         // A restore brings back neither the cluster's own data, such as the roster, nor the keys of `compare --attach`.
         if stored.cell.key.is_internal() {
             continue;
@@ -239,6 +248,10 @@ pub(crate) fn select_missing(
         {
             counts.older += 1;
         } else {
+            // The TTL under which a count began gets a new stamp too.
+            if role::is_dated(&stored.cell.content) {
+                role::restart_count(&mut stored.cell);
+            }
             missing.push(stored);
         }
     }
@@ -247,7 +260,7 @@ pub(crate) fn select_missing(
     // is written first.
     let has_whole_key_write =
         missing.iter().any(|stored| role::supersedes_older_cells(&stored.cell.field));
-    let deadline = role::deadline_field();
+    let deadline = role::shared_deadline_field();
     let backup_has_ttl = missing.iter().any(|stored| stored.cell.field == deadline);
     let reset = match missing.first() {
         Some(first) if !has_whole_key_write => {
@@ -264,6 +277,21 @@ pub(crate) fn select_missing(
     (reset, missing)
 }
 
+/// Returns false for a deadline cell that is not to be restored, because it is not the key's `visible_ttl`. Turns that
+/// one into the shared deadline: its origin does not write it, and the cluster may be below wire level 31.
+pub(crate) fn keep_as_shared_ttl(
+    stamp: Stamp,
+    cell: &mut CellWrite,
+    visible_ttl: Option<(Stamp, Option<u64>)>,
+) -> bool {
+    if role::Role::of(&cell.field) != role::Role::Deadline {
+        return true;
+    }
+    cell.field = role::shared_deadline_field();
+    let deadline = cell.content.value().and_then(role::deadline);
+    deadline.is_some() && visible_ttl == Some((stamp, deadline))
+}
+
 /// Returns the cells that clear a key that has expired here, or nothing if it has not expired.
 ///
 /// Member A may have purged the expired key while member B still stores its cells. The restored cells would then mix
@@ -278,9 +306,9 @@ fn reset_cells(
     let Some(expired_at) = state.store().passed_deadline(key, wall) else { return Vec::new() };
     let mut cells = vec![state.cell_write(key, Content::Tombstone, wall)];
     if !backup_has_ttl {
-        let field = role::deadline_field();
+        let field = role::shared_deadline_field();
         let (key, seen) = state.store().prepare_write(key, &field, state.config().origin);
-        let content = Content::from(&role::deadline_value(expired_at)[..]);
+        let content = role::deadline_value(Some(expired_at));
         cells.push(CellWrite { key, field, content, seen });
     }
     cells

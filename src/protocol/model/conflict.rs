@@ -22,9 +22,9 @@ use super::time::WallTime;
 pub(crate) const RECORDS_PER_KEY_MAX: usize = 8;
 
 /// The most keys that have records. Finding the oldest key means sorting all of them. So when there are more, many are
-/// dropped at once, down to [`KEYS_AFTER_DROP`].
-const KEYS_MAX: usize = 1_100;
-const KEYS_AFTER_DROP: usize = 1_000;
+/// dropped at once, down to [`KEYS_KEPT`].
+const KEYS_MAX: usize = 11_000;
+pub(crate) const KEYS_KEPT: usize = 10_000;
 
 /// The most bytes of all records.
 pub(crate) const BYTES_MAX: usize = 16 << 20;
@@ -88,9 +88,11 @@ pub(crate) struct ConflictRecords {
     bytes: usize,
     /// The `number` of the next record.
     next_number: u64,
-    /// The latest TTL writes that lost a conflict, as (key hash, stamp, expiry time). They are kept because a value may
-    /// arrive after its TTL.
-    lost_ttls: VecDeque<(u64, Stamp, WallTime)>,
+    /// The expiry times of the latest TTL writes that lost a conflict, by key hash and stamp. They are kept because a
+    /// value may arrive after its TTL.
+    lost_ttls: BTreeMap<(u64, Stamp), WallTime>,
+    /// The keys of `lost_ttls`, oldest first.
+    lost_ttl_order: VecDeque<(u64, Stamp)>,
     /// No recorded value expires before this time, so `expire` need not scan the records until then.
     next_expiry: Option<WallTime>,
     /// The number of records dropped for lack of space.
@@ -104,8 +106,12 @@ impl Side {
 
     /// Returns the expiry time, if this cell sets a TTL.
     pub(crate) fn ttl_deadline(&self) -> Option<WallTime> {
-        let value = self.content.value().filter(|_| Role::of(&self.field) == Role::Deadline)?;
-        Some(WallTime(role::deadline(value)))
+        role::deadline(self.content.value().filter(|_| self.is_deadline())?).map(WallTime)
+    }
+
+    /// Whether this cell sets or removes a TTL.
+    pub(crate) fn is_deadline(&self) -> bool {
+        Role::of(&self.field) == Role::Deadline
     }
 
     /// Keeps only the first `bytes_max` bytes of the value. Returns whether there were more.
@@ -120,7 +126,7 @@ impl Side {
 
     /// Whether the cell holds a client's value, rather than a tombstone or a TTL.
     pub(crate) fn has_client_value(&self) -> bool {
-        self.content.value().is_some() && self.ttl_deadline().is_none()
+        self.content.value().is_some() && !self.is_deadline()
     }
 
     /// Whether the cell has client data, which expiry must erase. That includes the tombstone of a hash field or of a
@@ -176,9 +182,16 @@ impl ConflictRecords {
             loser.expires = earliest(loser.expires, Some(expires_at));
         }
         self.next_expiry = earliest(self.next_expiry, Some(expires_at));
-        // Remember the TTL for values that arrive later. The list keeps the newest `KEYS_MAX` entries.
-        self.lost_ttls.truncate(KEYS_MAX - 1);
-        self.lost_ttls.push_front((XxHash3_64::oneshot(key), stamp, expires_at));
+        // Remember the newest `KEYS_MAX` TTLs for values that arrive later.
+        let id = (XxHash3_64::oneshot(key), stamp);
+        if self.lost_ttls.insert(id, expires_at).is_none() {
+            self.lost_ttl_order.push_back(id);
+        }
+        if self.lost_ttls.len() > KEYS_MAX
+            && let Some(oldest) = self.lost_ttl_order.pop_front()
+        {
+            self.lost_ttls.remove(&oldest);
+        }
     }
 
     /// Adds a record as the newest, unless its loser is recorded already or an existing record outdates it. Then
@@ -200,12 +213,9 @@ impl ConflictRecords {
         // Apply the lost TTLs that arrived before this value.
         let (stamp, is_ttl) = (record.loser.stamp, record.loser.ttl_deadline().is_some());
         let hash = XxHash3_64::oneshot(&record.key);
-        let ttls = self
-            .lost_ttls
-            .iter()
-            .filter(|(key_hash, ttl_stamp, _)| *key_hash == hash && *ttl_stamp >= stamp);
+        let ttls = self.lost_ttls.range((hash, stamp)..).take_while(|((of, _), _)| *of == hash);
         record.loser.expires =
-            earliest(record.loser.expires, ttls.map(|(.., expires_at)| *expires_at).min());
+            earliest(record.loser.expires, ttls.map(|(_, expires_at)| *expires_at).min());
 
         // If one write set both a value and a TTL, only the value gets a record, whichever of the two arrives first.
         let is_value_or_ttl_of_same_write = |existing: &Record| {
@@ -244,9 +254,10 @@ impl ConflictRecords {
 
     /// Returns the records of `key`, or all records, newest first.
     pub(crate) fn newest_first(&self, key: Option<&Key>) -> Vec<&Record> {
-        let is_wanted = |(candidate, _): &(&Key, _)| key.is_none_or(|key| key == *candidate);
-        let wanted_keys = self.by_key.iter().filter(is_wanted);
-        let mut found = Vec::from_iter(wanted_keys.flat_map(|(_, records)| records));
+        let mut found = match key {
+            Some(key) => Vec::from_iter(self.by_key.get(key).into_iter().flatten()),
+            None => Vec::from_iter(self.by_key.values().flatten()),
+        };
         found.sort_unstable_by_key(|record| std::cmp::Reverse(record.number));
         found
     }
@@ -325,14 +336,14 @@ impl ConflictRecords {
         true
     }
 
-    /// Drops the keys whose newest record is oldest, until `KEYS_AFTER_DROP` keys remain.
+    /// Drops the keys whose newest record is oldest, until `KEYS_KEPT` keys remain.
     fn drop_oldest_keys(&mut self) {
         let newest_number_and_key = |(key, records): (&Key, &VecDeque<Record>)| {
             (records.back().map(|record| record.number), key.clone())
         };
         let mut keys = Vec::from_iter(self.by_key.iter().map(newest_number_and_key));
         keys.sort_unstable();
-        for (_, key) in keys.iter().take(keys.len() - KEYS_AFTER_DROP) {
+        for (_, key) in keys.iter().take(keys.len() - KEYS_KEPT) {
             self.dropped_count += self.clear(Some(key)).len() as u64;
         }
     }
@@ -443,18 +454,18 @@ mod tests {
     #[test]
     fn the_newest_keys_are_kept_at_the_key_limit() {
         let mut records = ConflictRecords::default();
-        (0..3_000).for_each(|seq| records.add(record(&seq.to_string(), seq, 1), None));
-        assert!((2_000..3_000).all(|seq| losers(&records, &seq.to_string()) == [(seq, None)]));
+        (0..25_000).for_each(|seq| records.add(record(&seq.to_string(), seq, 1), None));
+        assert!((15_000..25_000).all(|seq| losers(&records, &seq.to_string()) == [(seq, None)]));
         assert!(records.count() <= KEYS_MAX);
-        assert_eq!(records.count() as u64 + records.dropped_count, 3_000);
+        assert_eq!(records.count() as u64 + records.dropped_count, 25_000);
     }
 
     #[test]
     fn a_lost_value_expires_with_the_ttl_of_its_write() {
         let string = record("k", 1, 3);
         let mut ttl = string.clone();
-        (ttl.loser.seq, ttl.loser.field) = (2, role::deadline_field());
-        ttl.loser.content = Content::from(&role::deadline_value(50)[..]);
+        (ttl.loser.seq, ttl.loser.field) = (2, role::deadline_field(Origin(1)));
+        ttl.loser.content = role::deadline_value(Some(50));
         for order in [[&string, &ttl], [&ttl, &string]] {
             let mut records = ConflictRecords::default();
             for record in order {

@@ -32,7 +32,8 @@ pub(crate) const LEVEL_29: u8 = 29;
 /// The level of 0.11.0. It adds the traces of `compare --attach`.
 pub(crate) const LEVEL_30: u8 = 30;
 
-/// The level of 0.12.0. It adds capped starts of TTLs, and the query for a member's clients.
+/// The level of 0.12.0. It adds capped starts of TTLs, the query for a member's clients, and the `MergeRules` for
+/// deletes, TTLs and counts.
 pub(crate) const LEVEL_31: u8 = 31;
 
 /// The highest level of this build.

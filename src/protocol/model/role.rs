@@ -6,9 +6,10 @@
 //! | field | value | role |
 //! |---|---|---|
 //! | (empty) | bytes | the string |
-//! | `d` | milliseconds since 1970, 8 bytes | the key's deadline (expiry time) |
+//! | `d` origin | milliseconds since 1970, 8 bytes, or empty | the deadline (expiry time) that an origin has set |
+//! | `d` | milliseconds since 1970, 8 bytes | the *shared* deadline, which belongs to no origin |
 //! | `e` milliseconds since 1970 | none | an *end marker*: the key expired at that deadline |
-//! | `c` origin | total, 8 bytes; start stamp, 20 bytes or none | a *count*: one origin's increments to a counter |
+//! | `c` origin | total, 8 bytes; start stamp, see `count` | a *count*: one origin's increments to a counter |
 //! | `h` name | bytes | a field of a hash |
 //! | `s` length (2 bytes) member origin | empty | a member of a set, as added by an origin |
 //! | `l` number (8) origin (8) index (4) | bytes | an element of a list |
@@ -20,17 +21,21 @@
 //!
 //! # Merge rules
 //! Normally the version with the greater stamp wins, and a write to the whole-key cell supersedes the key's cells with
-//! lower stamps. Three roles have rules of their own.
+//! lower stamps. Four roles have rules of their own.
 //!
 //! **Counts.** A count stores the running total of one origin's increments, and its *start stamp*: the stamp of the
 //! first increment in that total. A total cannot be split. So a string or deletion supersedes the whole count if its
 //! stamp is above the start stamp. For example, node A increments at stamps 5 and 9, and node B concurrently sets the
-//! key at stamp 7. B's `SET` supersedes both increments, although the cell of A's count has stamp 9.
+//! key at stamp 7. B's `SET` supersedes both increments, although the cell of A's count has stamp 9. A count that
+//! begins under a TTL takes that TTL's stamp as its start, so that it cannot outlive the TTL.
 //!
 //! **Set members.** A member has one cell for each origin that added it, and a removal is a tombstone in that cell. The
 //! removal's [`crate::protocol::model::cell::Seen`] says which add its writer had seen. Of two versions, the one that
 //! is, or has seen, the origin's later add wins. Ties go to the removal, then to the greater stamp. For example, A adds
 //! a member twice, and B removes it after seeing only the first add. The member stays, whatever the stamps.
+//!
+//! **Deadlines.** Each origin has its own deadline cell, which merges like a set member. The longest is visible (see
+//! `deadline`).
 //!
 //! **End markers.** A node that recreates an expired key writes an end marker. The marker supersedes older cells, but
 //! only if their writers did not know that the key had expired at this deadline or a later one. If A and B recreate the
@@ -44,9 +49,15 @@
 //!
 //! Journals and messages contain these bytes, so a change to the table needs new versions of both.
 
+mod count;
+mod deadline;
+
+pub(crate) use count::*;
+pub(crate) use deadline::*;
+
 use super::cell::{CellWrite, Content, EXPIRED_UNTIL_MAX, Field, KEY_BYTES_MAX, Key};
 use super::id::Origin;
-use super::stamp::{Epoch, Lamport, Stamp};
+use super::stamp::Stamp;
 use super::time::WallTime;
 
 const DEADLINE: u8 = b'd';
@@ -66,8 +77,8 @@ const ORIGIN_BYTES: usize = 8;
 /// The length of an end marker's field: the role and the deadline.
 const END_MARKER_FIELD_BYTES: usize = 1 + 8;
 
-/// The length of a count's field: the role and the origin.
-const COUNT_FIELD_BYTES: usize = 1 + ORIGIN_BYTES;
+/// The length of a field that has only the role and an origin.
+const ORIGIN_FIELD_BYTES: usize = 1 + ORIGIN_BYTES;
 
 /// The length of a list element's field: the role, number, origin and index.
 const LIST_FIELD_BYTES: usize = 1 + 8 + ORIGIN_BYTES + 4;
@@ -75,14 +86,8 @@ const LIST_FIELD_BYTES: usize = 1 + 8 + ORIGIN_BYTES + 4;
 /// The bytes before the member in a set's field: the role and the member's length.
 const SET_HEADER_BYTES: usize = 1 + 2;
 
-/// The bytes of the total with which a count's value begins.
-const TOTAL_BYTES: usize = 8;
-
 /// Flipping this bit makes signed numbers sort in numerical order as unsigned bytes.
 const SIGN_BIT: u64 = 1 << 63;
-
-/// The bytes that follow the total in a merged count. An ordinary count has the epoch of its start stamp there.
-const MERGED_COUNT_TAG: [u8; 4] = [0xff; 4];
 
 /// The longest member or hash field name. It leaves room in the field for the role, length and origin.
 pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 16;
@@ -90,7 +95,7 @@ pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 16;
 /// What a cell with a field is for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Role {
-    /// Holds the key's deadline.
+    /// Holds a deadline of the key.
     Deadline,
     /// Marks that the key expired at a deadline. It never has a value.
     EndMarker,
@@ -127,13 +132,13 @@ impl Role {
     #[inline(always)]
     pub(crate) fn of(field: &[u8]) -> Self {
         match (field.first(), field.len()) {
-            (Some(&DEADLINE), 1) => Self::Deadline,
+            (Some(&DEADLINE), 1 | ORIGIN_FIELD_BYTES) => Self::Deadline,
             (Some(&END_MARKER), END_MARKER_FIELD_BYTES)
                 if end_marker_deadline(field) <= EXPIRED_UNTIL_MAX =>
             {
                 Self::EndMarker
             }
-            (Some(&COUNT), COUNT_FIELD_BYTES) => Self::Count,
+            (Some(&COUNT), ORIGIN_FIELD_BYTES) => Self::Count,
             (Some(&HASH), _) => Self::Hash,
             (Some(&SET), _) if split_set_field(field).is_some() => Self::Set,
             (Some(&LIST), LIST_FIELD_BYTES) => Self::List,
@@ -212,14 +217,6 @@ impl FieldBuf {
 
 fn field_from_parts<const N: usize>(role: u8, parts: [&[u8]; N]) -> Field {
     FieldBuf::from_parts(role, parts).field()
-}
-
-/// The bytes of the field that holds a key's deadline.
-pub(crate) const DEADLINE_FIELD_BYTES: [u8; 1] = [DEADLINE];
-
-/// The field with the deadline.
-pub(crate) fn deadline_field() -> Field {
-    Field::new(&DEADLINE_FIELD_BYTES)
 }
 
 /// The deadline of a *blank* end marker, which supersedes nothing, and only records when its key was recreated.
@@ -368,36 +365,6 @@ pub(crate) fn list_position(field: &[u8]) -> Option<ListPosition> {
     })
 }
 
-/// The bytes of a deadline, in milliseconds since 1970.
-pub(crate) fn deadline_value(milliseconds: u64) -> [u8; 8] {
-    milliseconds.to_be_bytes()
-}
-
-/// Decodes a deadline. A malformed value never expires.
-pub(crate) fn deadline(value: &[u8]) -> u64 {
-    value.try_into().map_or(u64::MAX, u64::from_be_bytes)
-}
-
-/// The size of a count's start stamp: its epoch (4 bytes), Lamport counter (8) and origin (8).
-const START_STAMP_BYTES: usize = 20;
-
-/// Encodes a count's total and start stamp. Without a start stamp, the count starts at its cell's stamp.
-pub(crate) fn count_value(total: i64, start: Option<Stamp>) -> Content {
-    let mut bytes = [0; TOTAL_BYTES + START_STAMP_BYTES];
-    let (total_bytes, stamp_bytes) = bytes.split_at_mut(TOTAL_BYTES);
-    total_bytes.copy_from_slice(&total.to_be_bytes());
-    let Some(start) = start else { return Content::from(&*total_bytes) };
-    stamp_bytes[..4].copy_from_slice(&start.epoch.0.to_be_bytes());
-    stamp_bytes[4..12].copy_from_slice(&start.lamport.0.to_be_bytes());
-    stamp_bytes[12..].copy_from_slice(&start.origin.0.to_be_bytes());
-    Content::from(&bytes[..])
-}
-
-/// The total in the bytes of a count.
-pub(crate) fn count_total(value: &[u8]) -> i64 {
-    value.first_chunk::<TOTAL_BYTES>().map_or(0, |total| i64::from_be_bytes(*total))
-}
-
 /// Returns the role of a cell. It is `Other` for a whole-key cell and for the cells of reserved keys.
 #[inline]
 pub(crate) fn role_of(key: &Key, field: &[u8]) -> Role {
@@ -414,35 +381,6 @@ pub(crate) fn superseding_threshold(role: Role, stamp: Stamp, content: &Content)
     }
 }
 
-/// Returns a count's start stamp. It is `cell_stamp`, the stamp of the count's cell, unless `value` has a lower one.
-pub(crate) fn count_start(value: &[u8], cell_stamp: Stamp) -> Stamp {
-    let stamp_bytes = value.get(TOTAL_BYTES..).filter(|rest| rest.len() == START_STAMP_BYTES);
-    let start = stamp_bytes.and_then(|rest| {
-        let (epoch, rest) = rest.split_first_chunk::<4>()?;
-        let (lamport, rest) = rest.split_first_chunk::<8>()?;
-        Some(Stamp {
-            epoch: Epoch(u32::from_be_bytes(*epoch)),
-            lamport: Lamport(u64::from_be_bytes(*lamport)),
-            origin: Origin(u64::from_be_bytes(rest.try_into().ok()?)),
-        })
-    });
-    start.map_or(cell_stamp, |start| start.min(cell_stamp))
-}
-
-/// If `cell` is a count, removes its start stamp, so that it starts at the stamp of the write that carries it.
-pub(crate) fn restart_count(cell: &mut CellWrite) {
-    if let Some(value) = cell.content.value().filter(|_| is_count(cell)) {
-        cell.content = count_value(count_total(value), None);
-    }
-}
-
-/// Whether a count has no start stamp. It then begins with its own write, and is treated as having no earlier version,
-/// which a join relies on. A count that a restore or an applied orphan has written anew may lack a start stamp too,
-/// although its total includes earlier increments.
-pub(crate) fn lacks_start_stamp(content: &Content) -> bool {
-    content.value().is_some_and(|value| value.len() == TOTAL_BYTES)
-}
-
 /// Encodes a score. Adding 0.0 turns negative zero into zero.
 pub(crate) fn score_value(score: f64) -> [u8; 8] {
     (score + 0.0).to_bits().to_be_bytes()
@@ -453,57 +391,12 @@ pub(crate) fn score(value: &[u8]) -> f64 {
     value.try_into().map_or(0.0, |bytes| f64::from_bits(u64::from_be_bytes(bytes)))
 }
 
-/// Encodes a merged count, whose last increment had the stamp `latest`. The value is as long as an ordinary count's:
-///
-/// | | 8 bytes | 4 bytes | 16 bytes |
-/// |---|---|---|---|
-/// | ordinary | total | start stamp's epoch | start stamp's Lamport counter and origin |
-/// | merged | total | `MERGED_COUNT_TAG` | `latest` without the lower half of its origin, or zeros for `None` |
-///
-/// `count_start` needs no special case. It reads the tag as the highest possible epoch, finds that start stamp above
-/// the cell's stamp, and returns the cell's stamp.
-pub(crate) fn merged_count_value(total: i64, latest: Option<Stamp>) -> Content {
-    let packed = latest.map_or(0, |stamp| {
-        u128::from(stamp.epoch.0) << 96
-            | u128::from(stamp.lamport.0) << 32
-            | u128::from(stamp.origin.0 >> 32)
-    });
-    Content::from([&total.to_be_bytes()[..], &MERGED_COUNT_TAG, &packed.to_be_bytes()].concat())
-}
-
-/// Decodes the stamp of the latest increment from a merged count. Returns `None` for any other value.
-fn merged_stamp(content: &Content) -> Option<Stamp> {
-    let packed = content.value()?.get(TOTAL_BYTES..)?.strip_prefix(&MERGED_COUNT_TAG)?;
-    let packed = u128::from_be_bytes(packed.try_into().ok()?);
-    let (epoch, lamport) = (Epoch((packed >> 96) as u32), Lamport((packed >> 32) as u64));
-    let origin = Origin((packed as u64) << 32);
-    // An ordinary count can look tagged too. If a transaction increments a new counter twice, the start stamp is the
-    // placeholder for uncommitted cells, whose epoch and Lamport counter have all bits set. That epoch equals the tag,
-    // and that counter decodes here as epoch `u32::MAX`, which no merged count has.
-    (epoch.0 < u32::MAX).then_some(Stamp { epoch, lamport, origin })
-}
-
-/// Returns the stamp of a client's last increment to a count whose cell has the stamp `cell_stamp`.
-///
-/// After concurrent writes a key may have cells of several types, and their stamps decide which type clients see. A
-/// fold gives the merged count's cell a higher stamp, which could turn a visible hash into a counter. So a merged count
-/// is compared by the stamp that it stores. If it stores zeros, as below wire level 24, the cell's stamp is used.
-pub(crate) fn last_increment_stamp(content: &Content, cell_stamp: Stamp) -> Stamp {
-    merged_stamp(content).filter(|it| it.lamport > Lamport(0)).unwrap_or(cell_stamp)
-}
-
-/// Whether the value of a count is a merged count, which holds the increments of several origins.
-pub(crate) fn is_merged_count(content: &Content) -> bool {
-    merged_stamp(content).is_some()
-}
-
-pub(crate) fn is_count(cell: &CellWrite) -> bool {
-    role_of(&cell.key, &cell.field) == Role::Count
-}
-
-/// Whether a cell is a count that a fold has merged.
-pub(crate) fn is_merged_count_cell(cell: &CellWrite) -> bool {
-    is_count(cell) && is_merged_count(&cell.content)
+/// Returns the *owner* of a cell that only one origin sets, and that others can only remove: a set member's add, or an
+/// origin's deadline. Of its versions, the one that is or has seen the owner's later write wins.
+#[inline]
+pub(crate) fn owner_of_add(role: Role, field: &[u8]) -> Option<Origin> {
+    let bytes = field.last_chunk().filter(|_| matches!(role, Role::Set | Role::Deadline))?;
+    Some(Origin(u64::from_be_bytes(*bytes)))
 }
 
 /// Returns the origin in the field of a count or a set member: the one that incremented or added. Returns `None` for
@@ -535,21 +428,17 @@ mod tests {
         assert_eq!(split_set_field(field.as_bytes()), Some((&b"xyz"[..], Origin(u64::MAX))));
         assert_eq!(Role::of(field.as_bytes()), Role::Set);
         assert_eq!(Role::of(hash_field(b"").as_bytes()), Role::Hash);
-        assert_eq!(Role::of(deadline_field().as_bytes()), Role::Deadline);
+        for (field, owner) in
+            [(shared_deadline_field(), None), (deadline_field(Origin(5)), Some(Origin(5)))]
+        {
+            assert_eq!(
+                (Role::of(&field), owner_of_add(Role::Deadline, &field)),
+                (Role::Deadline, owner)
+            );
+        }
         assert_eq!(Role::of(count_field(Origin(1)).as_bytes()), Role::Count);
         let field = end_marker_field(WallTime(1_700_000_000_000));
         assert_eq!(Role::of(field.as_bytes()), Role::EndMarker);
         assert_eq!(end_marker_deadline(field.as_bytes()), WallTime(1_700_000_000_000));
-    }
-
-    #[test]
-    fn a_counts_start_stamp_never_exceeds_its_cells_stamp() {
-        let stamp =
-            |lamport| Stamp { epoch: Epoch(1), lamport: Lamport(lamport), origin: Origin(2) };
-        let count = count_value(-5, Some(stamp(8)));
-        let value = count.value().unwrap();
-        assert_eq!((count_total(value), count_start(value, stamp(9))), (-5, stamp(8)));
-        assert_eq!(count_start(value, stamp(7)), stamp(7));
-        assert_eq!(count_start(count_value(1, None).value().unwrap(), stamp(7)), stamp(7));
     }
 }

@@ -1,6 +1,7 @@
 //! Deliberate bugs, which tests switch on to show that the checkers catch them.
 
 use super::Replicated;
+use crate::protocol::command::operation::MergeRules;
 use crate::protocol::model::config::Config;
 
 /// A rule that a shard breaks on purpose, to show that it is needed.
@@ -48,6 +49,24 @@ pub(crate) enum InjectedBug {
     ForgetsFolds,
     /// The shard does not journal the cells that a fold merges.
     LosesMerges,
+    /// A `DEL` that finds nothing never writes.
+    IgnoresMissedDeletes,
+    /// All origins set TTLs in one cell.
+    SharesDeadlines,
+    /// A count that begins under a TTL is not dated.
+    DatesNoCounts,
+}
+
+impl InjectedBug {
+    /// Returns the rules without the one that this bug breaks.
+    pub(super) fn applied_to(self, rules: MergeRules) -> MergeRules {
+        match self {
+            Self::IgnoresMissedDeletes => MergeRules { replaces_missed_keys: false, ..rules },
+            Self::SharesDeadlines => MergeRules { has_own_deadlines: false, ..rules },
+            Self::DatesNoCounts => MergeRules { dates_counts_in: None, ..rules },
+            _ => rules,
+        }
+    }
 }
 
 impl Replicated {

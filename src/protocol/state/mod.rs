@@ -32,6 +32,7 @@ pub(crate) use origin::incarnation_after;
 
 pub(crate) use self::memory::{DiskUse, OtherLogs};
 use crate::protocol::command::change::Change;
+use crate::protocol::command::operation::MergeRules;
 use crate::protocol::model::cell::{Key, Seen, Write};
 use crate::protocol::model::config::{Config, Durability, Tuning};
 use crate::protocol::model::digest::DigestHash;
@@ -299,6 +300,15 @@ impl Replicated {
 
     pub(crate) fn level(&self) -> &ClusterLevel {
         &self.level
+    }
+
+    /// Returns the rules by which this replica executes commands in eventual mode.
+    #[inline]
+    pub(crate) fn merge_rules(&self) -> MergeRules {
+        let rules = MergeRules::at(Some(self.level.get()), Some(self.epoch()));
+        #[cfg(test)]
+        let rules = self.injected_bug.applied_to(rules);
+        rules
     }
 
     pub(crate) fn transfers(&self) -> &ShardTransfers {

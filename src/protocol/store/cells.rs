@@ -255,22 +255,33 @@ impl Cells {
 
     /// Returns the adds and removals of the set member with this prefix, in the order of their names.
     pub(super) fn set_member_cells(&self, prefix: &[u8]) -> SmallVec<[(&[u8], &Cell); 2]> {
-        let is_of_member = |field: &[u8]| role::has_set_prefix(field, prefix);
+        self.with_prefix(prefix, |field| role::has_set_prefix(field, prefix))
+    }
+
+    /// Returns the deadline cells, tombstones included, in the order of their names.
+    pub(super) fn deadline_cells(&self) -> SmallVec<[(&[u8], &Cell); 2]> {
+        self.with_prefix(&role::SHARED_DEADLINE, |field| Role::of(field) == Role::Deadline)
+    }
+
+    /// Returns the cells that `NameIndex` hashes by this prefix, which are those that `belongs` accepts.
+    #[inline]
+    fn with_prefix(
+        &self,
+        prefix: &[u8],
+        belongs: impl Fn(&[u8]) -> bool,
+    ) -> SmallVec<[(&[u8], &Cell); 2]> {
         match &self.0 {
             Form::Small(small) => {
                 let from = small[search(small, prefix).unwrap_or_else(|index| index)..].iter();
-                // Filter again, because a peer may have written a malformed field that sorts between the member's
-                // fields.
+                // Filter again, because a peer may have written a malformed field that sorts between them.
                 let with_prefix = from.take_while(|(field, _)| field.starts_with(prefix));
-                with_prefix.map(borrowed).filter(|(field, _)| is_of_member(field)).collect()
+                with_prefix.map(borrowed).filter(|(field, _)| belongs(field)).collect()
             }
             Form::Large(large) => {
                 let mut found = SmallVec::<[_; 2]>::new();
                 // A search that accepts nothing visits every entry with this hash.
                 large.by_name.find(large.by_name.hash_of_prefix(prefix), |cell_index| {
-                    found.extend(
-                        large.arena.get(cell_index).filter(|(field, _)| is_of_member(field)),
-                    );
+                    found.extend(large.arena.get(cell_index).filter(|(field, _)| belongs(field)));
                     false
                 });
                 found.sort_unstable_by_key(|(field, _)| *field);

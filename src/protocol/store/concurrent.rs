@@ -24,6 +24,7 @@
 //! a tombstone. A cell's *causal context* (`seen`) lists dots that its writer had seen.
 
 use super::entry::{Entry, Fields};
+use super::losses::PAIRS_PER_WRITE_MAX;
 use super::version::Cell;
 use super::{Indexes, Loser, Store};
 use crate::protocol::model::cell::Key;
@@ -53,8 +54,8 @@ pub(super) struct LocalCausality {
 
 /// The result of a search for a cell that conflicts with a new one.
 pub(super) enum ConflictSearch {
-    /// The search is complete, and has found this conflicting cell, if any.
-    Done(Option<Loser>),
+    /// The search is complete, and has found these conflicting cells (see `conflicts`).
+    Done(Vec<Loser>),
     /// The key is too large to search cell by cell. No late writes are involved, so the search can be limited to the
     /// cells that this replica wrote (rule 1). The caller must unlock the key and then call
     /// `Store::find_conflict_with_local_writes`.
@@ -111,7 +112,7 @@ impl Indexes {
 fn affects((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) -> bool {
     let (role, other_role) = (Role::of(field), Role::of(other_field));
     match role {
-        // The whole-key cell and the deadline affect all cells.
+        // The whole-key cell and a deadline affect all cells.
         _ if field.is_empty() => true,
         Role::Deadline => true,
         // An end marker records that the key expired. It affects a cell only if that cell's writer did not know of the
@@ -139,22 +140,18 @@ impl Entry {
     /// Searches for a cell that conflicts with the one that has just been merged at `field`.
     pub(super) fn find_conflict(&self, field: &[u8], indexes: &Indexes) -> ConflictSearch {
         let (Some(fields), Some(new)) = (&self.fields, self.cell(field)) else {
-            return ConflictSearch::Done(None);
+            return ConflictSearch::Done(Vec::new());
         };
         let role = Role::of(field);
         let affects_whole_key = field.is_empty()
             || matches!(role, Role::Deadline | Role::EndMarker)
             || fields.is_new_type(role);
         if !affects_whole_key {
-            // An ordinary element can conflict only with the whole-key cell, the deadline or an end marker.
-            let names = [&[][..], &role::DEADLINE_FIELD_BYTES].into_iter();
-            let whole_and_deadline = names.filter_map(|name| Some((name, self.cell(name)?)));
+            // An ordinary element can conflict only with the whole-key cell, a deadline or an end marker.
+            let whole_key = self.whole_key_cell.iter().map(|cell| (&[][..], cell));
             let end_markers = fields.end_markers().map(|(_, name, cell)| (name, cell));
-            return ConflictSearch::Done(oldest_conflict(
-                whole_and_deadline.chain(end_markers),
-                (field, new),
-                indexes,
-            ));
+            let controls = whole_key.chain(fields.cells.deadline_cells()).chain(end_markers);
+            return ConflictSearch::Done(conflicts(controls, (field, new), indexes));
         }
         if fields.cells.is_large()
             && indexes.withheld_late_dots.is_none()
@@ -162,18 +159,19 @@ impl Entry {
         {
             ConflictSearch::SearchLocalWrites
         } else {
-            ConflictSearch::Done(oldest_conflict(self.cells(), (field, new), indexes))
+            ConflictSearch::Done(conflicts(self.cells(), (field, new), indexes))
         }
     }
 }
 
-/// Returns the cell with the lowest stamp among the `cells` that conflict with `new`. It goes by stamp because the
-/// order of the cells differs between replicas.
-fn oldest_conflict<'a>(
+/// Returns the `cells` that conflict with `new`. The one with the lowest stamp comes first, because the order of the
+/// cells differs between replicas. The others are included only where one of the two cells is a TTL, which may end each
+/// of them.
+fn conflicts<'a>(
     cells: impl Iterator<Item = (&'a [u8], &'a Cell)>,
     new: (&[u8], &Cell),
     indexes: &Indexes,
-) -> Option<Loser> {
+) -> Vec<Loser> {
     let (new_field, new_cell) = new;
     // Returns the role of a live element, which gives its Redis type, and `None` for any other cell.
     let element_role = |(field, cell): (&[u8], &Cell)| {
@@ -202,8 +200,14 @@ fn oldest_conflict<'a>(
     let conflicting = cells
         .filter(|&(field, cell)| indexes.are_concurrent(cell, new_cell) || hides_new((field, cell)))
         .filter(|stored| affects(*stored, new) || affects(new, *stored));
-    let (stamp, dot) = conflicting.map(|(_, cell)| (cell.stamp(), cell.dot())).min()?;
-    Some(Loser { stamp, dot, is_deletion: false })
+    let is_ttl =
+        |(field, cell): (&[u8], &Cell)| Role::of(field) == Role::Deadline && cell.is_live();
+    let mut conflicting = Vec::from_iter(conflicting);
+    conflicting.sort_unstable_by_key(|(_, cell)| (cell.stamp(), cell.dot()));
+    let listed = conflicting.into_iter().enumerate();
+    let listed = listed.filter(|(index, stored)| *index == 0 || is_ttl(*stored) || is_ttl(new));
+    let loser = |cell: &Cell| Loser { stamp: cell.stamp(), dot: cell.dot(), is_deletion: false };
+    listed.take(PAIRS_PER_WRITE_MAX).map(|(_, (_, cell))| loser(cell)).collect()
 }
 
 impl Store {
@@ -262,13 +266,13 @@ impl Store {
         key: &Key,
         field: &[u8],
         stamp: Stamp,
-    ) -> Option<Loser> {
+    ) -> Vec<Loser> {
         let local_dots = self.local_dots_above(key, stamp);
-        let entry = self.map.get(key)?;
+        let Some(entry) = self.map.get(key) else { return Vec::new() };
         let entry = entry.unpacked();
-        let new = (field, entry.cell(field)?);
+        let Some(new) = entry.cell(field).map(|cell| (field, cell)) else { return Vec::new() };
         let Some(local_dots) = local_dots else {
-            return oldest_conflict(entry.cells(), new, &self.indexes);
+            return conflicts(entry.cells(), new, &self.indexes);
         };
         // Returns the cell with this dot if it belongs to `key`.
         let cell_in_key = |dot| {
@@ -279,7 +283,7 @@ impl Store {
                 .filter(|location| location.key_id == entry.key_id)?;
             entry.find_by_dot(dot, location.cell_index)
         };
-        oldest_conflict(local_dots.into_iter().filter_map(cell_in_key), new, &self.indexes)
+        conflicts(local_dots.into_iter().filter_map(cell_in_key), new, &self.indexes)
     }
 
     /// Returns the dots of the cells that this replica wrote with stamps above `stamp`, in any key. Returns `None` if

@@ -10,7 +10,7 @@
 //!
 //! - The cell's writer did not know of the marker's expiry.
 //! - The cell's start stamp is below the marker's stamp. The start stamp is the cell's own stamp, except for a count,
-//!   where it is the stamp of the first increment.
+//!   whose start is earlier (`role::count_start`).
 //!
 //! # Order of arrival
 //!
@@ -20,11 +20,11 @@
 //! - A marker may be dropped for a marker with a later deadline and a greater stamp, which covers all that it covers.
 //! - A marker may be dropped for a string or a whole-key deletion with a greater stamp, which removes all cells with
 //!   lower start stamps.
-//! - Several nodes can write the same string, hash field, score or deadline. The greatest stamp wins, whether or not
+//! - Several nodes can write the same string, hash field, score or shared deadline. The greatest stamp wins, whether or not
 //!   its writer knew of the expiry. If a marker covers the winner, the winner is not dropped but becomes a tombstone.
 //!   It then still beats a version with a lower stamp that the marker does not cover.
-//! - A count, a set add or a list element has a single writer, and beats no other writer's value. So it is simply
-//!   dropped. A dropped set add may have replaced the tombstone of an earlier removal. A replica that receives that
+//! - A count, a set add, an origin's deadline or a list element has a single writer, and beats no other writer's value. So it is simply
+//!   dropped. A dropped add may have replaced the tombstone of an earlier removal. A replica that receives that
 //!   tombstone afterwards may store it, which is harmless, because it hides nothing.
 //!
 //! # Sending and collecting markers
@@ -56,8 +56,9 @@ fn covers((deadline, stamp): (WallTime, Stamp), role: Role, field: &[u8], old: &
 }
 
 /// Whether a covered cell of this role must remain as a tombstone, because it may have beaten other writers' versions.
-pub(super) fn remains_as_tombstone(role: Role) -> bool {
-    !matches!(role, Role::EndMarker | Role::Count | Role::Set | Role::List)
+pub(super) fn remains_as_tombstone(role: Role, field: &[u8]) -> bool {
+    !matches!(role, Role::EndMarker | Role::Count | Role::List)
+        && role::owner_of_add(role, field).is_none()
 }
 
 impl Fields {
@@ -179,7 +180,7 @@ impl Entry {
         fields.remove_where(|old_field, old| {
             let role = role_of(incoming.key, old_field);
             let covered = covers(marker, role, old_field, old);
-            if covered && remains_as_tombstone(role) {
+            if covered && remains_as_tombstone(role, old_field) {
                 if old.is_live() {
                     // Record a conflict if the marker's writer had not seen this value.
                     incoming.capture_if_concurrent(old_field, old);
@@ -252,11 +253,11 @@ mod tests {
     /// One generated cell: its origin, its kind, one of two names, whether it has a value, the jump of its Lamport
     /// counter, and the time up to which its writer knows of expiries.
     ///
-    /// The kinds are: 0 and 1 an end marker, 2 the whole-key cell, 3 the deadline, 4 a count, 5 a set member, 6 a list
-    /// element, and above that a hash field.
+    /// The kinds are: 0 and 1 an end marker, 2 the whole-key cell, 3 the shared deadline, 4 a count, 5 a set member, 6 a list
+    /// element, 7 an origin's deadline, and above that a hash field.
     type CellSpec = (u8, u8, u8, bool, u64, u64);
 
-    /// Builds the writes of three origins. An origin never forgets an expiry that it knew of. A set removal targets
+    /// Builds the writes of three origins. An origin never forgets an expiry that it knew of. A removal of an add targets
     /// another origin's add, which the remover has seen.
     fn history(specs: &[CellSpec]) -> Vec<(Stamp, u64, CellWrite)> {
         // Each origin's last sequence number, Lamport counter and known expiry.
@@ -272,7 +273,8 @@ mod tests {
             let field = match kind {
                 0 | 1 => role::end_marker_field(WallTime((*known_expiry).max(1))),
                 2 => Field::whole_key(),
-                3 => role::deadline_field(),
+                3 => role::shared_deadline_field(),
+                7 => role::deadline_field(if *is_live { origin } else { owner }),
                 4 => role::count_field(origin),
                 5 => role::set_field(&[*name], if *is_live { origin } else { owner }),
                 6 => {
@@ -282,7 +284,7 @@ mod tests {
                 _ => role::hash_field(&[*name]),
             };
             let mut seen = Seen::default();
-            if *kind == 5 && !is_live && owner_seq > 0 {
+            if matches!(kind, 5 | 7) && !is_live && owner_seq > 0 {
                 seen.insert(Dot { origin: owner, seq: owner_seq });
                 (*lamport, *known_expiry) =
                     ((*lamport).max(owner_lamport + 1), (*known_expiry).max(owner_expiry));
@@ -302,13 +304,14 @@ mod tests {
         specs.collect()
     }
 
-    /// Returns the stored cells except set removals, each with its stamp, its dot and whether it is live.
+    /// Returns the stored cells except the removals of adds, each with its stamp, its dot and whether it is live.
     fn surviving_cells(store: &Store) -> BTreeMap<Field, (Stamp, Dot, bool)> {
         let cells = store.dump().into_iter().map(|((_, field), (stamp, dot, content))| {
             (field, (stamp, dot, content.value().is_some()))
         });
-        let is_removal =
-            |field: &Field, is_live: bool| Role::of(field.as_bytes()) == Role::Set && !is_live;
+        let is_removal = |field: &Field, is_live: bool| {
+            role::owner_of_add(Role::of(field), field).is_some() && !is_live
+        };
         cells.filter(|(field, (.., is_live))| !is_removal(field, *is_live)).collect()
     }
 
@@ -320,7 +323,7 @@ mod tests {
         #[ignore = "needs the optimised build of tests/run"]
         fn end_markers_merge_the_same_in_any_order(
             specs in proptest::collection::vec(
-                (0..3u8, 0..9u8, 0..2u8, any::<bool>(), 0..6u64, 0..4u64), 1..14),
+                (0..3u8, 0..10u8, 0..2u8, any::<bool>(), 0..6u64, 0..4u64), 1..14),
             order in any::<u64>(),
         ) {
             let history = history(&specs);
@@ -331,7 +334,7 @@ mod tests {
             prop_assert_eq!(surviving_cells(one), surviving_cells(other));
             for mut store in stores {
                 let live: Vec<_> = surviving_cells(&store).into_iter().filter(|(_, (.., is_live))| *is_live).collect();
-                let has_value = live.iter().any(|(field, _)| *field != role::deadline_field());
+                let has_value = live.iter().any(|(field, _)| Role::of(field) != Role::Deadline);
                 prop_assert_eq!(store.keys_live(), usize::from(has_value));
                 prop_assert_eq!(store.fingerprint(), recomputed_fingerprint(&store));
                 prop_assert_eq!(store.cells(), store.dump().len());

@@ -8,7 +8,7 @@
 //! - The stored version of the same field.
 //! - The *whole-key cell*, which has the empty field and stores a string or the key's deletion. It supersedes
 //!   (*covers*) every cell whose *start stamp* is below its own stamp. A cell's start stamp is simply its stamp, except
-//!   for a count, where it is the stamp of the first increment.
+//!   for a count, where it is the stamp of the first increment, or of the TTL under which that was made.
 //! - An *end marker*, which records that the key expired. It covers older cells in the same way, but only if their
 //!   writers did not know of that expiry (see `ends`).
 //!
@@ -313,7 +313,7 @@ impl Entry {
                 .covering_end_marker_mut(new.last_known_expiry(role, field), new.start_stamp(role))
         {
             let concurrent_with = marker.absorb_loser(new, &incoming.indexes.causality);
-            if !ends::remains_as_tombstone(role) {
+            if !ends::remains_as_tombstone(role, field) {
                 return Merged::Lost { concurrent_with };
             }
             // The marker covers the new version, but that version must still beat older versions of its field. So merge
@@ -575,9 +575,9 @@ impl IncomingCell<'_> {
 
     /// Reports a replaced version as the loser of a conflict, unless the new version's writer had seen it.
     pub(super) fn capture_if_concurrent(&mut self, field: &[u8], old: &Cell) {
-        // A set add or removal reports no conflict. A removal applies only to the adds that its writer had seen, so it
+        // An add or its removal reports no conflict. A removal applies only to the adds that its writer had seen, so it
         // loses nothing when a concurrent add replaces it.
-        if self.role != Role::Set {
+        if role::owner_of_add(self.role, self.field).is_none() {
             // A writer counts as having seen all writes of earlier epochs, except the late ones (`late`). Lists need no
             // such exception: to overwrite an element, a writer needs its position, and so must have seen it.
             let late = self.indexes.late_dots().filter(|_| self.role != Role::List);

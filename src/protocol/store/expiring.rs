@@ -24,7 +24,6 @@ use super::{Fingerprint, Indexes, Store, footprint, hash_cell};
 use crate::protocol::model::cell::{Field, Key, is_reserved};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
@@ -199,9 +198,9 @@ impl Store {
         self.map.get(key)?.view().deadline().filter(|deadline| *deadline <= now.0)
     }
 
-    /// The stamp of the write that set a key's deadline.
-    pub(in crate::protocol) fn deadline_stamp(&self, key: &[u8]) -> Option<Stamp> {
-        self.map.get(key)?.view().cell(&role::DEADLINE_FIELD_BYTES).map(|cell| cell.stamp())
+    /// The field and stamp of a key's visible deadline cell.
+    pub(in crate::protocol) fn visible_deadline_cell(&self, key: &[u8]) -> Option<(Field, Stamp)> {
+        self.map.get(key)?.view().visible_deadline_cell().map(|cell| (cell.field(), cell.stamp()))
     }
 
     /// Returns the number of keys that are visible at `now`.

@@ -84,7 +84,7 @@ pub(super) fn structure_bytes(view: &View<'_>) -> usize {
     } else {
         UNPACKED_KEY_BYTES + live_fields * UNPACKED_FIELD_BYTES
     };
-    view.key().len() + overhead + live(Role::Deadline) * TTL_INDEX_ENTRY_BYTES
+    view.key().len() + overhead + live(Role::Deadline).min(1) * TTL_INDEX_ENTRY_BYTES
 }
 
 /// Like `structure_bytes`, for a packed key.
@@ -92,11 +92,19 @@ pub(super) fn structure_bytes(view: &View<'_>) -> usize {
 pub(super) fn packed_structure_bytes(record: &Record<'_>) -> usize {
     // A record's *control* cells apply to the whole key, such as its deadline. The one with `Role::Other` stores the
     // string. All other cells are *elements*, such as a hash's fields.
-    let has_live_control = |role| record.control(role).is_some_and(|it| it.value.is_some());
-    let (elements, deadlines) =
-        (usize::from(record.header.live_count), usize::from(has_live_control(Role::Deadline)));
-    if elements + deadlines == 0 {
-        return if has_live_control(Role::Other) { string_structure_bytes(record.key) } else { 0 };
+    let (mut has_string, mut deadline_bytes) = (false, 0);
+    for control in record.controls().filter(|it| it.value.is_some()) {
+        if control.role == Role::Deadline {
+            // The name of an origin's deadline counts as content, but the record omits the origin.
+            let omitted_bytes = if control.is_shared_deadline() { 0 } else { size_of::<u64>() };
+            deadline_bytes += PACKED_FIELD_BYTES - omitted_bytes;
+        } else {
+            has_string = true;
+        }
+    }
+    let elements = usize::from(record.header.live_count);
+    if elements + deadline_bytes == 0 {
+        return if has_string { string_structure_bytes(record.key) } else { 0 };
     }
     let fields_name_origins = matches!(record.header.role, Role::Count | Role::Set | Role::List);
     let element_overhead = if fields_name_origins {
@@ -107,7 +115,8 @@ pub(super) fn packed_structure_bytes(record: &Record<'_>) -> usize {
     string_structure_bytes(record.key)
         + PACKED_FIELDS_EXTRA_BYTES
         + elements * element_overhead
-        + deadlines * (PACKED_FIELD_BYTES + TTL_INDEX_ENTRY_BYTES)
+        + deadline_bytes
+        + usize::from(deadline_bytes > 0) * TTL_INDEX_ENTRY_BYTES
 }
 
 /// Returns the total memory of a key's live cells. It visits only the cells of a packed key, which are few.

@@ -87,7 +87,7 @@ impl Indexes {
         true
     }
 
-    /// Merges a string over a packed key that has at most a string and a deadline, if its writer had seen them both.
+    /// Merges a string over a packed key that has at most a string and deadlines, if its writer had seen them all.
     fn replace_string(
         &mut self,
         locked: &mut LockedKey<'_>,
@@ -104,7 +104,7 @@ impl Indexes {
         for old in record.controls() {
             let old_ref = old.as_cell_ref();
             let is_late = || self.late_dots().is_some_and(|late| late.contains(old_ref.dot()));
-            if Role::of(old.stem) == Role::EndMarker
+            if old.role == Role::EndMarker
                 || old_ref.stamp >= new.stamp
                 || !new_ref.has_seen(&new.seen, old_ref, is_late)
             {
@@ -117,7 +117,7 @@ impl Indexes {
         let context = [&new.seen, &beaten_dots];
         let is_stored = locked.replace_record(new_ref, context, is_last_of_key, |record| {
             for old in record.controls() {
-                self.displace(key, old.stem, old.as_cell_ref());
+                self.displace(key, &old.split_field().field(), old.as_cell_ref());
             }
             self.add_cell(key, &[], new_ref, key_id.location(0));
         });
@@ -222,8 +222,7 @@ impl Indexes {
     /// cluster lacks, because other writers have not seen those, whatever their stamps.
     #[inline]
     fn is_conflict_free(&self, record: &Record<'_>, role: Role, new: &NewCell) -> bool {
-        // For these cells, `stem` is the whole field name.
-        let is_older = |control: PackedCell<'_>| match Role::of(control.stem) {
+        let is_older = |control: PackedCell<'_>| match control.role {
             Role::Deadline => control.as_cell_ref().stamp <= new.stamp,
             // The threshold of a count is the stamp of its first increment. For other cells it is their own stamp.
             _ => {

@@ -66,7 +66,7 @@ fn a_large_key_is_purged_at_once_unless_part_of_it_is_newer() {
     for (last_purged, cells_left) in [(300, 0), (290, 10)] {
         let mut writer = Writer::new();
         (0..299).for_each(|number| writer.put(1, field(number), (number % 7 > 0).then_some(b"v")));
-        writer.put(1, role::deadline_field(), Some(&role::deadline_value(5)));
+        writer.put(1, role::deadline_field(Origin(1)), role::deadline_value(Some(5)).value());
         let store = &mut writer.store;
         store.purge(
             &Key::from("k"),

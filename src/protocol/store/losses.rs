@@ -25,7 +25,7 @@ use crate::protocol::model::time::WallTime;
 
 /// The most pairs with the same winner. One `DEL` can replace any number of cells, and each pair costs a copy and a
 /// read.
-const PAIRS_PER_WRITE_MAX: usize = 1_024;
+pub(super) const PAIRS_PER_WRITE_MAX: usize = 1_024;
 
 /// A cell with its field.
 type FieldWithCell<'a> = (&'a [u8], &'a Cell);
@@ -186,9 +186,9 @@ impl Store {
         let (mut report, mut last_hidden_winner) = (LossReport::default(), None);
         for pair in pairs {
             let stamp = pair.loser.stamp;
-            // A TTL has lost unless it is still the key's current one.
+            // A TTL that is still stored applies to the key's content, or has given way to a longer one that does.
             let lost_ttl =
-                pair.loser.ttl_deadline().filter(|_| self.deadline_stamp(&pair.key) != Some(stamp));
+                pair.loser.ttl_deadline().filter(|_| self.stamp(pair.loser.dot()).is_none());
             report.lost_ttls.extend(lost_ttl.map(|deadline| (pair.key.clone(), stamp, deadline)));
             let Some(mut record) = self.evaluate_conflict(pair, now) else { continue };
             // Say that write W has replaced many elements, and a third write hides W. Then W is lost too, and gets a

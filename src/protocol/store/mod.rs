@@ -486,7 +486,7 @@ impl Store {
         let search = if won_without_conflict && indexes.may_conflict(stamp) && !key.is_reserved() {
             entry.find_conflict(field, indexes)
         } else {
-            ConflictSearch::Done(None)
+            ConflictSearch::Done(Vec::new())
         };
 
         // Update the indexes. If the key is the reserved one with the members' watermarks, or the one with the flush
@@ -511,9 +511,9 @@ impl Store {
                 self.find_conflict_with_local_writes(key, field, stamp)
             }
         };
-        if let Some(conflicting) = conflicting {
-            self.capture_stored_pair(key, field, conflicting.dot);
-            merged = Merged::Won { lost: vec![conflicting] };
+        conflicting.iter().for_each(|it| self.capture_stored_pair(key, field, it.dot));
+        if let Some(oldest) = conflicting.into_iter().next() {
+            merged = Merged::Won { lost: vec![oldest] };
         }
         self.indexes.losses.end_merge(
             first_new_pair,

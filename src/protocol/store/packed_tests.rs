@@ -20,7 +20,8 @@ fn random_field(rng: &mut Rng, kind: Kind, names: usize) -> Field {
     let (name, origin) = (NAMES[rng.usize(..names)], Origin(rng.u64(1..3)));
     match (rng.u8(..40), kind) {
         (0..3, _) => Field::whole_key(),
-        (3..6, _) => role::deadline_field(),
+        (3, _) => role::shared_deadline_field(),
+        (4..6, _) => role::deadline_field(origin),
         (6, _) => role::end_marker_field(WallTime(rng.u64(..3))),
         (7, _) => role::hash_field(name),
         (_, Kind::Text) if names < 3 => Field::whole_key(),

@@ -22,6 +22,7 @@ use super::{Extent, Kind, Limit, Map, MultiCellWrite, Text, VisibleKey};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::replica_state::SharedState;
+use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
 
@@ -228,7 +229,8 @@ impl Reader {
         }
     }
 
-    /// Like `prepare_write`, for `content` that `writer` is about to write at `now`. There are two differences:
+    /// Like `prepare_write`, for `content` that `writer` is about to write at `now`. There are three differences:
+    /// - A count that begins under a TTL knows of the same expiries as that TTL.
     /// - If the key has expired by `now`, the context records that the writer knew it.
     /// - The context of a deletion also lists the writer's own previous version, which a context normally leaves out. A
     ///   replica may receive the tombstone without ever receiving that version. When it collects the tombstone, it adds
@@ -255,6 +257,12 @@ impl Reader {
         };
         let entry = entry.view();
         let mut seen = entry.causal_context_for(field, omitted_origin);
+        if Role::of(field) == Role::Count
+            && role::is_dated(content)
+            && role::is_first_version(content)
+        {
+            entry.inherit_expiries(&mut seen);
+        }
         let is_expired = |deadline| deadline <= now.0;
         if entry.deadline().is_some_and(is_expired) {
             seen.insert_expired_until(now);

@@ -39,6 +39,7 @@ const BEFORE_ANY_EXPIRY: WallTime = WallTime(0);
 struct KeyRead<'a> {
     view: &'a View<'a>,
     visible: VisibleKey<'a>,
+    now: WallTime,
 }
 
 impl Store {
@@ -51,18 +52,12 @@ impl Store {
         // An expired key reads as missing, which would make the writes look lost. That is a result of this conflict
         // only if one of the two writes has set the TTL. Otherwise read the key as if it had not expired.
         let is_ttl_involved = pair.winner.ttl_deadline().or(pair.loser.ttl_deadline()).is_some();
-        let key_read = KeyRead {
-            view: entry,
-            visible: VisibleKey::of(
-                Some(entry),
-                if is_ttl_involved { now } else { BEFORE_ANY_EXPIRY },
-            ),
-        };
-        // A TTL has lost to a `SET` or `DEL`, and the key has a TTL again. That needs no record. The old TTL belonged
-        // to the replaced value, and if that value is lost, it gets a record of its own.
+        let key_read = KeyRead::at(entry, if is_ttl_involved { now } else { BEFORE_ANY_EXPIRY });
+        // A TTL has lost to a `SET` or `DEL`, and the key lives with a TTL again. That needs no record. The old TTL
+        // belonged to the replaced value, and if that value is lost, it gets a record of its own.
         if pair.loser.ttl_deadline().is_some()
             && pair.winner.field.is_whole_key()
-            && entry.deadline().is_some()
+            && key_read.visible.deadline().is_some()
         {
             return None;
         }
@@ -75,6 +70,9 @@ impl Store {
             // The read shows the supposed loser's own cell, and not the supposed winner. So the two change roles.
             std::mem::swap(&mut pair.winner, &mut pair.loser);
             pair.was_held = !pair.was_held;
+        }
+        if key_read.is_stored(&pair.loser) && !key_read.is_hidden_by_conflict(&pair) {
+            return None;
         }
         pair.winner = key_read.visible_winner_over(pair.winner, &pair.loser)?;
         // A record must not keep a value beyond its TTL, so give both sides their expiry times. The key's TTL applies
@@ -95,9 +93,11 @@ impl Store {
     pub(super) fn evaluate_winner(&self, record: &mut Record) -> Option<Record> {
         let entry = self.map.get(&record.key)?;
         let entry = &entry.view();
-        let key_read =
-            KeyRead { view: entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) };
-        if !key_read.is_stored(&record.winner) || key_read.reflects(&record.winner) {
+        let key_read = KeyRead::at(entry, BEFORE_ANY_EXPIRY);
+        if record.winner.is_deadline()
+            || !key_read.is_stored(&record.winner)
+            || key_read.reflects(&record.winner)
+        {
             return None;
         }
         let mut visible = key_read.visible_winner_over(record.loser.clone(), &record.winner)?;
@@ -123,8 +123,7 @@ impl Store {
             return Vec::new();
         };
         let entry = &entry.view();
-        let key_read =
-            KeyRead { view: entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) };
+        let key_read = KeyRead::at(entry, BEFORE_ANY_EXPIRY);
         // The possible winners: each origin's latest cell of the visible type.
         let mut latest_by_origin = BTreeMap::new();
         for cell in entry.cells().filter(|cell| key_read.is_of_visible_type(cell)) {
@@ -169,13 +168,34 @@ impl Reader {
     /// Whether a read shows the effect of a record's loser by now, so that the write is no longer lost.
     pub(crate) fn reflects_loser(&self, record: &Record) -> bool {
         let Some(entry) = self.map.get(&record.key) else { return false };
-        let entry = &entry.view();
-        KeyRead { view: entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) }
-            .reflects(&record.loser)
+        // A value that lost to a TTL is still stored, and stays lost for as long as that TTL is the key's.
+        let (entry, ttl) = (&entry.view(), record.winner.ttl_deadline());
+        KeyRead::at(entry, ttl.unwrap_or(BEFORE_ANY_EXPIRY)).reflects(&record.loser)
     }
 }
 
-impl KeyRead<'_> {
+impl<'a> KeyRead<'a> {
+    fn at(view: &'a View<'a>, now: WallTime) -> Self {
+        Self { view, visible: VisibleKey::of(Some(view), now), now }
+    }
+
+    /// Whether it is a result of the conflict that a read lacks the pair's loser, which is still stored.
+    fn is_hidden_by_conflict(&self, Record { winner, loser, .. }: &Record) -> bool {
+        if loser.is_deadline() {
+            // A longer TTL that is no part of the pair may have been set by a writer that had seen this one.
+            return winner.is_deadline() && winner.content.value().is_some();
+        }
+        // If every TTL of the key has ended, a writer that had one has got what it asked for. Otherwise every rate
+        // limiter that expired during a partition would be listed.
+        let ttls = || self.view.deadline_cells().filter(CellView::is_live);
+        let has_ended = |ttl: CellView<'_>| {
+            ttl.value().and_then(role::deadline).is_some_and(|it| it <= self.now.0)
+        };
+        let had_ttl = ttls().any(|ttl| ttl.stamp().origin == loser.stamp.origin)
+            || Role::of(&loser.field) == Role::Count && role::is_dated(&loser.content);
+        !(had_ttl && ttls().all(has_ended))
+    }
+
     /// Whether the store still has the write's cell.
     fn is_stored(&self, side: &Side) -> bool {
         self.view.cell(&side.field).is_some_and(|it| it.dot() == side.dot())
@@ -210,15 +230,15 @@ impl KeyRead<'_> {
         match (role, value) {
             // The marker of an expiry has no effect that a reader could miss.
             (Role::EndMarker, _) => true,
-            // A TTL shows if the key is gone, or has about the same TTL.
-            (Role::Deadline, _) => {
-                let difference = stored.zip(value).map(|(stored, written)| {
-                    role::deadline(stored).abs_diff(role::deadline(written))
-                });
-                kind.is_none()
-                    || stored == value
-                    || difference.is_some_and(|it| it < SAME_TTL_MILLISECONDS)
-            }
+            // The removal of an origin's deadline applies only to what its writer had seen.
+            (Role::Deadline, None) if role::owner_of_add(role, field).is_some() => true,
+            // A change of the TTL shows if the key has about that TTL, or was deleted, or has expired as it should.
+            (Role::Deadline, _) => match (value.and_then(role::deadline), entry.deadline()) {
+                _ if !entry.is_live() => true,
+                (Some(written), _) if kind.is_none() && written <= self.now.0 => true,
+                (Some(written), Some(shown)) => written.abs_diff(shown) < SAME_TTL_MILLISECONDS,
+                (written, shown) => written == shown,
+            },
             // An add shows if the set has the member, and a removal if it does not.
             (Role::Set, _) => {
                 (is_of_type && self.visible.has_member(role::set_prefix_of(field)))
@@ -254,7 +274,7 @@ impl KeyRead<'_> {
         };
         let can_be_winner =
             |cell: &CellView<'_>| self.is_of_visible_type(cell) && is_concurrent(cell);
-        if self.is_stored(loser) {
+        if self.is_stored(loser) && !loser.is_deadline() {
             // The loser is stored but hidden. Find a cell that hides it, preferably the one at the other write's field.
             let other_cell = self.view.cell(&other.field).filter(|it| !it.field().is_whole_key());
             let elements = std::iter::once_with(|| self.view.elements(kind.role())).flatten();
@@ -265,7 +285,7 @@ impl KeyRead<'_> {
                 .find(can_be_winner)
                 .map(side_of);
         }
-        // The loser's cell is gone, so `other` has won, with one exception. Suppose that `other` deleted a hash, and
+        // Otherwise `other` has won, with one exception. Suppose that `other` deleted a hash, and
         // its writer then set the loser's field again. A read shows that new value, so it is reported as the winner.
         let is_delete = other.field.is_whole_key() && other.content.value().is_none();
         let rewritten = self.view.cell(&loser.field).filter(|it| is_delete && can_be_winner(it));

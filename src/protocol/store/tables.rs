@@ -1,7 +1,7 @@
 //! The hash index of a large key, which maps the name (field) of each cell to the cell's index within the key.
 //!
 //! A set member has one cell, an *add*, for each origin that added it. Only the *prefix* of their names, without the
-//! origin, is hashed, so one lookup finds them all.
+//! origin, is hashed, so one lookup finds them all. The same goes for the key's deadline cells.
 
 use std::hash::BuildHasher;
 
@@ -26,7 +26,11 @@ pub(super) struct NameIndex {
 }
 
 fn hash(hasher: &FixedState, name: &[u8]) -> u64 {
-    hasher.hash_one(if Role::of(name) == Role::Set { role::set_prefix_of(name) } else { name })
+    hasher.hash_one(match Role::of(name) {
+        Role::Set => role::set_prefix_of(name),
+        Role::Deadline => &role::SHARED_DEADLINE,
+        _ => name,
+    })
 }
 
 impl NameIndex {
@@ -43,7 +47,7 @@ impl NameIndex {
         hash(&self.hasher, name)
     }
 
-    /// The hash of the adds of the member with this prefix.
+    /// The hash of the cells with this prefix.
     pub(super) fn hash_of_prefix(&self, prefix: &[u8]) -> u64 {
         self.hasher.hash_one(prefix)
     }

@@ -282,8 +282,7 @@ impl Cell {
     }
 
     /// Returns the stamp that a later `SET`, `DEL` or end marker (the record that a key has expired) must exceed to
-    /// supersede this cell. That is normally the cell's own stamp. For a count, it is the stamp of the first increment
-    /// that the count includes.
+    /// supersede this cell. That is normally the cell's own stamp. For a count, it is `role::count_start`.
     pub(super) fn start_stamp(&self, role: Role) -> Stamp {
         role::superseding_threshold(role, self.stamp(), &self.content)
     }
@@ -303,31 +302,26 @@ impl Cell {
         }
         self.wins_over(new, role, field).then(|| {
             let concurrent_with = self.absorb_loser(new, causality);
-            // Report no conflict for a set member or an end marker, because no value is lost. Their versions only say
-            // whether the member is present, or that the key has expired.
-            let is_loss = !matches!(role, Role::Set | Role::EndMarker);
+            // Report no conflict for an add or an end marker, because no value is lost. A removal applies only to the
+            // adds that its writer had seen, and all versions of a marker say the same.
+            let is_loss = role != Role::EndMarker && role::owner_of_add(role, field).is_none();
             Merged::Lost { concurrent_with: concurrent_with.filter(|_| is_loss) }
         })
     }
 
-    /// Whether this version of a cell wins over `other`. The higher stamp wins, except in a set, where an add survives
-    /// a removal that had not seen it. A set member has a separate cell for each origin that added it, and that origin
-    /// is the cell's owner.
+    /// Whether this version of a cell wins over `other`. The higher stamp wins, except that an *add* survives a removal
+    /// that had not seen it. An add is a set member or a deadline in the cell of one origin, its owner.
     pub(super) fn wins_over(&self, other: &Self, role: Role, field: &[u8]) -> bool {
-        let owner = match role {
-            Role::Set => role::split_set_field(field).map(|(_, owner)| owner),
-            _ => None,
-        };
-        match owner {
+        match role::owner_of_add(role, field) {
             None => self.stamp() > other.stamp(),
-            Some(owner) => self.rank_in_set(owner) > other.rank_in_set(owner),
+            Some(owner) => self.rank_of_add(owner) > other.rank_of_add(owner),
         }
     }
 
-    /// Returns the sort key for versions of a set member that `owner` added; the greater key wins. Versions compare
-    /// first by `latest_seq_of`. On a tie a removal wins, and then the greater stamp. So a removal that had seen the
-    /// owner's add number 5 beats that add, and loses to add number 6.
-    fn rank_in_set(&self, owner: Origin) -> (u64, bool, Stamp) {
+    /// Returns the sort key for the versions of an add of `owner`; the greater key wins. Versions compare first by
+    /// `latest_seq_of`. On a tie a removal wins, and then the greater stamp. So a removal that had seen the owner's add
+    /// number 5 beats that add, and loses to add number 6.
+    fn rank_of_add(&self, owner: Origin) -> (u64, bool, Stamp) {
         (self.latest_seq_of(owner), !self.is_live(), self.stamp())
     }
 

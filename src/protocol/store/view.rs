@@ -3,7 +3,7 @@
 //!
 //! A key can have three kinds of cells that apply to all of it, which `record` calls *controls*:
 //! - the *whole-key cell*, with the empty field, which stores a string or a delete of the key;
-//! - the deadline, at which the key expires;
+//! - *deadlines*, of which the longest says when the key expires;
 //! - *end markers*, which record that the key has expired in the past.
 //!
 //! Its other cells are *elements*: the parts of its value, such as hash fields. An element's `Role` gives its type. A
@@ -148,14 +148,53 @@ impl<'a> View<'a> {
     /// When the key expires, in milliseconds since 1970.
     #[inline]
     pub(super) fn deadline(&self) -> Option<u64> {
-        let value = match self {
-            Self::Packed(record) => record.control(Role::Deadline)?.value,
+        role::deadline(self.visible_deadline_cell()?.value()?)
+    }
+
+    /// Returns the live deadline cell that decides when the key expires.
+    #[inline(always)]
+    pub(super) fn visible_deadline_cell(&self) -> Option<CellView<'a>> {
+        #[cold]
+        fn longer<'a>(one: CellView<'a>, other: CellView<'a>) -> CellView<'a> {
+            std::cmp::max_by_key(one, other, |it| {
+                role::deadline_rank(it.stamp(), it.value().unwrap_or_default())
+            })
+        }
+        match self {
+            Self::Packed(record) => {
+                let live =
+                    record.controls().filter(|it| it.role == Role::Deadline && it.value.is_some());
+                live.map(CellView::Packed).reduce(longer)
+            }
             Self::Unpacked(_) => {
                 let fields = self.fields().filter(|it| it.live_count(Role::Deadline) > 0)?;
-                fields.cells.get(&role::DEADLINE_FIELD_BYTES)?.content.value()
+                let cells = fields.cells.deadline_cells().into_iter().map(unpacked);
+                cells.filter(CellView::is_live).reduce(longer)
             }
-        };
-        value.map(role::deadline)
+        }
+    }
+
+    /// Iterates over the deadline cells, tombstones included, in the order of their fields.
+    #[inline]
+    pub(super) fn deadline_cells(&self) -> impl Iterator<Item = CellView<'a>> {
+        match self {
+            Self::Packed(record) => {
+                Left(record.controls().filter(|it| it.role == Role::Deadline).map(CellView::Packed))
+            }
+            Self::Unpacked(_) => Right(
+                self.fields().into_iter().flat_map(|it| it.cells.deadline_cells()).map(unpacked),
+            ),
+        }
+    }
+
+    /// Adds to `seen` the expiries that the writers of the deadline cells knew of. A cell that takes over from those
+    /// must survive each end marker that they survive, also where the marker itself has been collected.
+    #[inline]
+    pub(super) fn inherit_expiries(&self, seen: &mut Seen) {
+        for cell in self.deadline_cells() {
+            let (writer_seen, _) = cell.causal_context();
+            seen.insert_expired_until(writer_seen.expired_until());
+        }
     }
 
     /// Returns the cell with this field. The empty field selects the whole-key cell.
@@ -243,8 +282,7 @@ impl<'a> View<'a> {
     pub(super) fn end_markers(&self) -> impl Iterator<Item = (WallTime, CellView<'a>)> {
         match self {
             Self::Packed(record) => {
-                let end_markers =
-                    record.controls().filter(|it| Role::of(it.stem) == Role::EndMarker);
+                let end_markers = record.controls().filter(|it| it.role == Role::EndMarker);
                 Left(
                     end_markers
                         .map(|it| (role::end_marker_deadline(it.stem), CellView::Packed(it))),
@@ -290,6 +328,9 @@ impl<'a> View<'a> {
         } else {
             self.whole_key_cell().inspect(|cell| cell.add_to_causal_context(&mut seen, origin));
             self.cell(field).inspect(|cell| cell.add_to_causal_context(&mut seen, origin));
+        }
+        if Role::of(field) == Role::Deadline {
+            self.inherit_expiries(&mut seen);
         }
         if self.has_end_markers() {
             // The key has expired before, so record the latest expiry that the writer knows of. An end marker

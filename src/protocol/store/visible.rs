@@ -9,7 +9,7 @@
 //!
 //! - A counter is an optional *base* string plus one *count* for each origin that has incremented it.
 //! - A set member has one *add* for each origin that added it.
-//! - A key's TTL is stored in one more cell, as its *deadline*.
+//! - A key's TTL is the longest of its *deadline* cells.
 //!
 //! `Kind::Text` is a string or a counter, and `Kind::Other` a stream. A `View` is all cells of a key, which the store
 //! keeps either *packed* into one byte string, or unpacked.
@@ -27,7 +27,7 @@ use super::version::Cell;
 use super::view::{CellView, View};
 use crate::protocol::model::cell::Field;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::role::{ListPosition, Role};
+use crate::protocol::model::role::{Count, ListPosition, Role};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::{number, role};
@@ -173,8 +173,7 @@ impl<'a> VisibleKey<'a> {
         self.kind
     }
 
-    /// Returns the deadline of a key that is not visible. Either the deadline has passed, or it is the key's only live
-    /// cell.
+    /// Returns the deadline of a key that is not visible. Either the deadline has passed, or the key has no value.
     pub(in crate::protocol) fn invisible_deadline(&self) -> Option<WallTime> {
         self.invisible?.deadline().map(WallTime)
     }
@@ -287,6 +286,21 @@ impl<'a> VisibleKey<'a> {
         self.view?.deadline()
     }
 
+    /// Returns the value and stamp of the deadline cell that decides when the key expires.
+    pub(in crate::protocol) fn deadline_cell(&self) -> Option<(&'a [u8], Stamp)> {
+        let cell = self.view?.visible_deadline_cell()?;
+        Some((cell.value()?, cell.stamp()))
+    }
+
+    /// Iterates over the field, dot and deadline of each live deadline cell, also of a key that is not visible.
+    #[inline]
+    pub(in crate::protocol) fn all_deadlines(
+        &self,
+    ) -> impl Iterator<Item = (Field, Dot, Option<u64>)> + use<'a> {
+        let cells = self.view.or(self.invisible).into_iter().flat_map(View::deadline_cells);
+        cells.filter_map(|it| Some((it.field(), it.dot(), role::deadline(it.value()?))))
+    }
+
     /// Returns the string or, for a counter, the total of the base string and all counts.
     pub(in crate::protocol) fn text(&self) -> Option<Cow<'a, [u8]>> {
         match self.counter_total() {
@@ -308,10 +322,10 @@ impl<'a> VisibleKey<'a> {
         )
     }
 
-    /// Returns an origin's count: the total of its increments, and the stamp of the first increment in it.
-    pub(in crate::protocol) fn count_of_origin(&self, origin: Origin) -> Option<(i64, Stamp)> {
+    /// Returns an origin's count, as the basis of its next version.
+    pub(in crate::protocol) fn count_of_origin(&self, origin: Origin) -> Option<Count> {
         let (value, stamp) = self.cell(&role::count_field_bytes(origin))?;
-        Some((role::count_total(value), role::count_start(value, stamp)))
+        Some(Count::continuing(value, stamp))
     }
 
     /// The value of the live cell with this field, in a key of any type: for example a hash field's value, the bytes of

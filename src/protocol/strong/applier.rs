@@ -398,5 +398,6 @@ impl Applier<'_> {
 
 /// Whether a cell sets its key's expiry time.
 fn is_deadline(cell: &CellWrite) -> bool {
-    Role::of(cell.field.as_bytes()) == Role::Deadline && !matches!(cell.content, Content::Tombstone)
+    Role::of(&cell.field) == Role::Deadline
+        && cell.content.value().and_then(role::deadline).is_some()
 }

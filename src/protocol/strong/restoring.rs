@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::msgpack;
 use crate::protocol::command::operation::{Answer, Moment};
-use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored};
+use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored, keep_as_shared_ttl};
 use crate::protocol::model::cell::{CellWrite, Content, Key, Seen};
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Dot;
@@ -64,13 +64,17 @@ impl RestoreBatch {
                 break;
             }
             taken_count += key_cells.clone().count();
+            let visible_ttl =
+                role::visible_deadline(key_cells.clone().map(|it| (it.0.stamp, &it.0.cell)));
             for BackedUp(backed_up) in key_cells.filter(|_| !key.is_internal()) {
                 // The log writes the cell anew, so drop what refers to its old history: the dots that its writer had
                 // seen and, for a counter's cell, the stamp of its first increment.
                 let mut cell = CellWrite { seen: Seen::default(), ..backed_up.cell.clone() };
                 role::restart_count(&mut cell);
+                let is_kept = keep_as_shared_ttl(backed_up.stamp, &mut cell, visible_ttl);
                 match cell.content.value() {
                     None => counts.deleted += 1,
+                    Some(_) if !is_kept => counts.older += 1,
                     Some(value) if value.len() > value_bytes_max || !cell.is_within_limits() => {
                         return Err(RestoreRefused::TooLarge { key: key.clone() });
                     }

@@ -141,7 +141,10 @@ impl WritePath<'_> {
         let CellWrite { key, field, content, seen } = cell;
         let change = self.state.emits_changes().then(|| {
             let change = Change::from_hint(event_code, &field, &content, is_last_of_key);
-            let existed = self.state.store().reader().has_stored_value(&key);
+            // An expired key has had its event. Deleting or recreating it is no `del`.
+            let store = self.state.store();
+            let existed = store.reader().has_stored_value(&key)
+                && store.passed_deadline(&key, self.state.wall()).is_none();
             (change, existed)
         });
         // Notify the clients that are blocked on this key, and list it for watches.

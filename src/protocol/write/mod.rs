@@ -11,7 +11,7 @@ mod restore;
 use smallvec::smallvec;
 
 use crate::protocol::command::flush;
-use crate::protocol::command::operation::{Answer, Mode, Moment};
+use crate::protocol::command::operation::{Answer, Moment};
 use crate::protocol::command::task::{Step, Task, TaskResult};
 use crate::protocol::gossip::Gossip;
 use crate::protocol::lifecycle::expiry::{Expiry, watermarks_cell};
@@ -21,7 +21,6 @@ use crate::protocol::model::cell::{Cells, Content, Write};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
-use crate::protocol::state::peer_clocks::Disagreement;
 use crate::protocol::state::waiters::Waiters;
 use crate::protocol::store::claim::ExpiryWatermarks;
 use crate::protocol::wire::boundary::Output;
@@ -54,19 +53,15 @@ impl WritePath<'_> {
         let moment =
             Moment { wall: self.expiry.evaluation_time(self.state, moment.wall), ..moment };
         let (store, is_full) = (self.state.store(), self.state.is_full());
-        let TaskResult { cells, answer, effects, .. } =
-            match self.state.clock_disagreement(moment.wall) {
-                None => task.execute(store, moment, Mode::Eventual, origin, is_full),
-                Some(Disagreement { skew, latest }) => {
-                    match task.execute_doubting_clock(store, moment, origin, is_full, latest) {
-                        Some(result) => result,
-                        None => {
-                            let clocks = skew.describe(|node| self.roster.label(node));
-                            return Outcome::failed(Failure::ClockSkew(clocks));
-                        }
-                    }
-                }
-            };
+        let (disagreement, writer) =
+            (self.state.clock_disagreement(moment.wall), (origin, self.state.merge_rules()));
+        let latest_clock = disagreement.as_ref().map(|it| it.latest);
+        let Some(TaskResult { cells, answer, effects, .. }) =
+            task.execute_eventually(store, moment, writer, is_full, latest_clock)
+        else {
+            let clocks = disagreement.map(|it| it.skew.describe(|node| self.roster.label(node)));
+            return Outcome::failed(Failure::ClockSkew(clocks.unwrap_or_default()));
+        };
         let written = if task.step.may_grow() {
             self.write_if_room(now, cells, output)
         } else if cells.len() > flush::AT_ONCE_MAX && task.flush_scope().is_some() {

@@ -31,6 +31,8 @@ const HIGHEST_STAMP: Stamp =
 /// The writes to one key. A write is identified by its index in `writes`.
 #[derive(Default)]
 pub(super) struct KeyHistory {
+    /// The cluster's wire level.
+    level: u8,
     pub(super) writes: Vec<Write>,
     /// A sort key for each list element, taken from the cluster's cells. The model does not predict the order of
     /// concurrent pushes.
@@ -87,6 +89,10 @@ pub(super) struct Write {
 }
 
 impl KeyHistory {
+    pub(super) fn at_level(level: u8) -> Self {
+        Self { level, ..Self::default() }
+    }
+
     /// Whether the key must match the model exactly, rather than only the weaker `bounds`.
     pub(super) fn is_exact(&self) -> bool {
         !self.has_forgotten_state && self.orphans.is_empty()
@@ -302,7 +308,9 @@ impl KeyHistory {
             .flat_map(|index| &self.writes[*index].effects)
             .chain(confirmed_expiries)
             .collect();
-        Request { seen_effects: seen, ranks: &self.ranks, stamp, wall }
+        // A request that wrote nothing may have found an expired key purged.
+        let (ranks, level, has_purged) = (&self.ranks, self.level, stamp == HIGHEST_STAMP);
+        Request { seen_effects: seen, ranks, stamp, wall, level, has_purged }
     }
 }
 

@@ -30,6 +30,8 @@ use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::profile::Link;
 use crate::protocol::shard::Shard;
+#[cfg(test)]
+use crate::protocol::state::InjectedBug;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::store::Cursor;
 use crate::protocol::strong::{Posture, SwitchOrder};
@@ -96,6 +98,8 @@ pub(super) struct Conditions {
     pub(super) durability: Durability,
     /// Whether the mode is switched by restarts with another `--consistency`.
     pub(super) switches_by_flag: bool,
+    #[cfg(test)]
+    pub(super) injected_bug: InjectedBug,
 }
 
 impl Default for Conditions {
@@ -114,6 +118,8 @@ impl Default for Conditions {
             scenario: Scenario::Merges,
             durability: Durability::Always,
             switches_by_flag: false,
+            #[cfg(test)]
+            injected_bug: InjectedBug::No,
         }
     }
 }
@@ -235,6 +241,8 @@ impl CheckedLan {
             fold_interval: Some(fold_interval),
             decides_locally,
             backlog_size,
+            #[cfg(test)]
+            injected_bug: conditions.injected_bug,
             ..Setup::plain(&plan)
         };
         let keeps_sent_messages = false;
@@ -565,6 +573,14 @@ impl CheckedLan {
     pub(super) fn run_unmodelled(&mut self, node: usize, lines: &[&str]) {
         self.sentinel_node_count = 0;
         self.submit(node, lines.iter().map(|it| Command::new(it.split(' '))).collect(), LONG_WAIT);
+    }
+
+    /// Runs a command or a transaction that the checkers are not told of, and returns its reply.
+    #[cfg(test)]
+    pub(super) fn transact(&mut self, node: usize, lines: &[String]) -> Option<ClientReply> {
+        let commands = lines.iter().map(|it| Command::new(it.split(' ')));
+        self.submit(node, Vec::from_iter(commands.reduce(Command::followed_by)), LONG_WAIT)?;
+        self.world.effects.client_replies.last().map(|(_, reply)| reply.clone())
     }
 
     /// Submits a pipeline, and returns its last reply if that comes in time.

@@ -18,6 +18,9 @@
 //! history in which two separate strong clusters meet ends there, with a check of the nodes' diagnoses
 //! (`Lan::check_and_end_split`).
 //!
+//! The tests in `serial` ask whether the merge rules themselves are right: whether one Redis server could give their
+//! results.
+//!
 //! The checks do not cover streams, scripts, two pending requests on one key, or commands within seconds of their key's
 //! expiry.
 
@@ -46,7 +49,11 @@ mod redis;
 #[cfg(test)]
 mod scripted_tests;
 #[cfg(test)]
+mod serial;
+#[cfg(test)]
 mod switch_tests;
+#[cfg(test)]
+mod ttl_tests;
 #[cfg(test)]
 mod types_tests;
 

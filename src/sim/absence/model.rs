@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::command::{Action, NOT_INTEGER, Side, Type, WRONG_TYPE, format_item};
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::level::LEVEL_31;
+use crate::protocol::model::stamp::{Lamport, Stamp};
 use crate::protocol::model::time::WallTime;
 
 /// For each list element, a key that sorts the elements as the simulated cluster does.
@@ -37,10 +38,10 @@ pub(super) struct Effect {
 enum Change {
     /// Writes or clears a part. The higher stamp wins.
     Assign(Part, Option<String>),
-    /// The total of one writer's increments, of which the first had `first_order`. A `SET` or `DEL` that is ordered
-    /// after that first increment discards the whole total.
+    /// The total of one writer's increments, of which the first had `first_order`, or was made under a TTL with that
+    /// order. A `SET` or `DEL` that is ordered after it discards the whole total.
     Count { first_order: EffectOrder, total: i64 },
-    /// Removes a set member or list element. The `EffectOrder` is that of the add that the writer had seen. If the same
+    /// Removes a set member, a list element or an origin's expiry. The `EffectOrder` is that of the add that the writer had seen. If the same
     /// part was added again later, the later add survives.
     Retract(Part, EffectOrder),
     /// Marks the first write after the key expired at this time. It discards the earlier effects whose writers did not
@@ -56,7 +57,9 @@ enum Change {
 enum Part {
     /// The string. Assigning it replaces all parts with a lower stamp.
     Whole,
-    Expiry,
+    /// The expiry time that one origin has set, which is empty after `PERSIST`. Below wire level 31 all origins assign
+    /// the one without an origin.
+    Expiry(Option<Origin>),
     /// One origin's increments.
     Count(Origin),
     /// A hash field, or a member of a sorted set.
@@ -75,6 +78,10 @@ pub(super) struct Request<'a> {
     /// Higher than the stamps of all `seen_effects`.
     pub(super) stamp: Stamp,
     pub(super) wall: WallTime,
+    /// The cluster's wire level.
+    pub(super) level: u8,
+    /// Whether the replica has purged the key if it has expired, so that a `DEL` finds nothing of it.
+    pub(super) has_purged: bool,
 }
 
 /// The key's merged value: each part that is present, with the effect that wrote it.
@@ -87,6 +94,7 @@ impl Request<'_> {
         let (mut replies, mut effects) = (Vec::new(), Vec::<Effect>::new());
         let mut expired_until =
             self.seen_effects.iter().map(|it| it.expired_until).max().unwrap_or_default();
+        let mut was_deleted = false;
 
         for action in actions {
             let mut value =
@@ -94,8 +102,10 @@ impl Request<'_> {
             let mut changes = Vec::new();
             let may_create_key =
                 matches!(action, Action::Increment(_) | Action::Put(..) | Action::Push(..));
+            let is_expired = value.expiry().is_some_and(|deadline| deadline <= self.wall);
+            let is_absent = is_expired || value.visible_type().is_none();
             match value.expiry() {
-                Some(deadline) if deadline <= self.wall => {
+                Some(deadline) if is_expired => {
                     // The key has expired, and its old content must never reappear. `Recreate` discards only parts
                     // whose `expired_until` is below `recreate_time`. So that time is the deadline, raised if necessary
                     // to just above every part's `expired_until`.
@@ -111,11 +121,20 @@ impl Request<'_> {
                     );
                 }
                 // Concurrent removals have emptied the key but left its TTL. A new key must not inherit that TTL.
-                Some(_) if value.visible_type().is_none() => {
+                _ if is_absent => {
+                    changes.extend(value.expiries().map(cancel).filter(|_| may_create_key));
                     value = Value::default();
-                    changes.extend(may_create_key.then_some(Change::Assign(Part::Expiry, None)));
                 }
                 _ => {}
+            }
+            // A `DEL` that finds nothing still replaces a key that only looks expired, or that the request then creates.
+            was_deleted |= *action == Action::Delete && self.level >= LEVEL_31;
+            let deletes_expired = *action == Action::Delete
+                && is_expired
+                && !self.has_purged
+                && !self.stamp.epoch.is_strong();
+            if was_deleted && is_absent && (may_create_key || deletes_expired) {
+                changes = vec![Change::Assign(Part::Whole, None)];
             }
             let order = EffectOrder(self.stamp, replies.len());
             replies.push(self.perform(action, &value, order, &mut changes));
@@ -155,17 +174,18 @@ impl Request<'_> {
             Action::Expire(deadline) if *deadline <= self.wall => {
                 assign_if(visible_type.is_some(), Part::Whole, None)
             }
-            Action::Expire(deadline) => {
-                assign_if(visible_type.is_some(), Part::Expiry, Some(deadline.0.to_string()))
+            Action::Expire(deadline) if visible_type.is_some() => {
+                self.change_ttl(value, Some(*deadline), changes)
             }
-            Action::Persist => assign_if(value.expiry().is_some(), Part::Expiry, None),
+            Action::Persist if value.expiry().is_some() => self.change_ttl(value, None, changes),
+            Action::Expire(_) | Action::Persist => one_or_zero(false),
             Action::DeleteExpired => String::new(),
             Action::Increment(by) => {
                 let Ok(before) = value.string().map_or(Ok(0), |it| it.parse::<i64>()) else {
                     return NOT_INTEGER.to_owned();
                 };
                 let own_count = value.0.get(&Part::Count(writer)).and_then(|it| it.count());
-                let (first_order, total) = own_count.unwrap_or((order, 0));
+                let (first_order, total) = own_count.unwrap_or((self.count_start(value, order), 0));
                 changes.push(Change::Count { first_order, total: total + by });
                 (before + by).to_string()
             }
@@ -209,6 +229,38 @@ impl Request<'_> {
         }
     }
 
+    /// Sets or removes the TTL of an existing key, and returns the reply.
+    fn change_ttl(
+        &self,
+        value: &Value<'_>,
+        deadline: Option<WallTime>,
+        changes: &mut Vec<Change>,
+    ) -> String {
+        let text = deadline.map(|it| it.0.to_string());
+        if self.level < LEVEL_31 {
+            changes.push(Change::Assign(Part::Expiry(None), text));
+            return "1".to_owned();
+        }
+        // The TTLs of up to 7 other origins stay if they are shorter, and have not passed.
+        let own = Part::Expiry(Some(self.stamp.origin));
+        let others = Vec::from_iter(value.expiries().filter(|(part, _)| **part != own));
+        let stays = |other: &Effect| {
+            others.len() < 8 && other.deadline() > Some(self.wall) && other.deadline() <= deadline
+        };
+        changes.extend(others.iter().copied().filter(|(_, other)| !stays(other)).map(cancel));
+        changes.push(Change::Assign(own, Some(text.unwrap_or_default())));
+        "1".to_owned()
+    }
+
+    /// Returns how old a new count is: as old as the key's TTL, but not from before this epoch.
+    fn count_start(&self, value: &Value<'_>, order: EffectOrder) -> EffectOrder {
+        let is_dated = self.level >= LEVEL_31 && !self.stamp.epoch.is_strong();
+        let epoch_start =
+            EffectOrder(Stamp { lamport: Lamport(0), origin: Origin(0), ..self.stamp }, 0);
+        let ttl = value.longest_expiry().filter(|it| is_dated && it.deadline().is_some());
+        ttl.map_or(order, |ttl| ttl.order.max(epoch_start))
+    }
+
     /// Removes a field, member or element. Returns whether it existed.
     fn remove(
         &self,
@@ -228,8 +280,8 @@ impl Request<'_> {
         };
         changes.extend(removed_parts.into_iter().map(removal));
         // Removing the last item removes the TTL too.
-        if remaining_parts.is_empty() && value.expiry().is_some() {
-            changes.push(Change::Assign(Part::Expiry, None));
+        if remaining_parts.is_empty() {
+            changes.extend(value.expiries().map(cancel));
         }
         // Concurrent writes may have given the key several types, of which only one is visible. Emptying that one
         // deletes the whole key, so that the others do not appear.
@@ -239,6 +291,14 @@ impl Request<'_> {
             changes.push(Change::Assign(Part::Whole, None));
         }
         true
+    }
+}
+
+/// Returns the change that removes an expiry that the writer has seen.
+fn cancel((part, effect): (&Part, &Effect)) -> Change {
+    match part {
+        Part::Expiry(None) => Change::Assign(part.clone(), None),
+        _ => Change::Retract(part.clone(), effect.order),
     }
 }
 
@@ -294,8 +354,20 @@ impl<'a> Value<'a> {
         types.max().map(|(_, key_type)| key_type)
     }
 
+    fn expiries(&self) -> impl Iterator<Item = (&Part, &Effect)> {
+        let parts = self.0.iter().map(|(part, effect)| (part, *effect));
+        parts.filter(|(part, _)| matches!(part, Part::Expiry(_)))
+    }
+
+    /// Returns the TTL change that counts: of those of the latest epoch, a `PERSIST` or else the longest.
+    fn longest_expiry(&self) -> Option<&Effect> {
+        self.expiries().map(|(_, effect)| effect).max_by_key(|effect| {
+            (effect.order.0.epoch, effect.deadline().is_none(), effect.deadline(), effect.order)
+        })
+    }
+
     fn expiry(&self) -> Option<WallTime> {
-        self.0.get(&Part::Expiry)?.value().parse().ok().map(WallTime)
+        self.longest_expiry()?.deadline()
     }
 
     /// Returns the string, with all writers' increments added to it.
@@ -332,6 +404,11 @@ impl Effect {
         if let Change::Assign(_, Some(value)) = &self.change { value } else { "" }
     }
 
+    /// Returns the time that a change of the TTL sets.
+    fn deadline(&self) -> Option<WallTime> {
+        self.value().parse().ok().map(WallTime)
+    }
+
     /// Returns `first_order` and `total` of a `Change::Count`.
     fn count(&self) -> Option<(EffectOrder, i64)> {
         if let Change::Count { first_order, total } = self.change {
@@ -350,7 +427,7 @@ impl Effect {
 impl Part {
     fn key_type(&self) -> Option<Type> {
         match self {
-            Self::Expiry => None,
+            Self::Expiry(_) => None,
             Self::Whole | Self::Count(_) => Some(Type::String),
             Self::Field(key_type, _) => Some(*key_type),
             Self::Member(..) => Some(Type::Set),
@@ -361,7 +438,7 @@ impl Part {
     fn name(&self) -> &str {
         match self {
             Self::Field(_, name) | Self::Member(name, _) | Self::Element(name) => name,
-            Self::Whole | Self::Expiry | Self::Count(_) => "",
+            Self::Whole | Self::Expiry(_) | Self::Count(_) => "",
         }
     }
 }

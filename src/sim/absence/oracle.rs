@@ -215,7 +215,9 @@ impl Oracle {
             let (positions, actions) = key_actions.into_iter().unzip();
             let call = Call { client_node, actions, wall: wall_at(world.now()) };
             let positions = (lines.len() > 1).then_some(positions);
-            self.histories.entry(key.to_owned()).or_default();
+            self.histories
+                .entry(key.to_owned())
+                .or_insert_with(|| KeyHistory::at_level(world.setup.level));
             self.pending_calls.insert(
                 key.to_owned(),
                 PendingKeyCall { token, call, positions, views: Vec::new(), has_written: false },

@@ -63,7 +63,7 @@ impl CheckedLan {
 
     /// Returns each key's conflict records. A record is given as the lowercase names of its two commands, "winner >
     /// loser". If several nodes have recorded the same lost write, it is listed once.
-    fn conflict_records_by_key(&self) -> BTreeMap<String, Vec<String>> {
+    pub(super) fn conflict_records_by_key(&self) -> BTreeMap<String, Vec<String>> {
         // `Told` is a decoded cell, and its `change` names the command that writes such a cell.
         let name = |side: &Side| Told::of(&side.field, &side.content).change;
         let distinct = self
@@ -250,7 +250,7 @@ fn one_writer_at_a_time_leaves_no_record() {
 }
 
 #[test]
-#[ignore = "known to fail: a member that leaves just before the others collect a delete counts the key's next write"]
+#[ignore = "known to fail: a member that still has a delete which its peers have collected counts the key's next write"]
 fn one_writer_at_a_time_counts_no_conflict_for_minutes() {
     let counts = (0..100).map(|seed| (seed, one_writer_at_a_time(seed).0));
     assert_eq!(Vec::from_iter(counts.filter(|(_, count)| *count > 0)), []);

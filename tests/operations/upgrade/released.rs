@@ -36,6 +36,24 @@ const LARGE_BYTES: [usize; 4] = [20_000, 1_000_000, 70_000, 300_000];
 
 const SCRIPT: &str = "return redis.call('RPUSH', KEYS[1], ARGV[1])";
 
+/// What applications do with keys that expire. All writers use the same keys, and draw the scripts at random.
+const EXPIRING: [(&str, &str); 8] = [
+    (
+        "list",
+        "redis.call('DEL', KEYS[1]) redis.call('RPUSH', KEYS[1], 'a', 'b') redis.call('EXPIRE', KEYS[1], 900)",
+    ),
+    ("set", "redis.call('SADD', KEYS[1], 'a') redis.call('EXPIRE', KEYS[1], 900)"),
+    ("limit", "if redis.call('INCR', KEYS[1]) == 1 then redis.call('EXPIRE', KEYS[1], 900) end"),
+    ("session", "redis.call('HSET', KEYS[1], 'a', 'b') redis.call('EXPIRE', KEYS[1], 900)"),
+    ("list", "redis.call('DEL', KEYS[1])"),
+    ("set", "redis.call('SREM', KEYS[1], 'a')"),
+    ("limit", "redis.call('DEL', KEYS[1])"),
+    ("session", "redis.call('PERSIST', KEYS[1])"),
+];
+
+/// How many keys of each of those kinds there are.
+const EXPIRING_KEYS: usize = 5;
+
 static RELEASED: LazyLock<PathBuf> =
     LazyLock::new(|| match env::var_os("QUORUMOR_TEST_RELEASED") {
         Some(program) => fs::canonicalize(program).expect("QUORUMOR_TEST_RELEASED names a file"),
@@ -147,6 +165,12 @@ fn write_round(
         write(&["XADD", "stream", "*", "id", id])?;
         acknowledged.lock().unwrap().entries.push(id.to_owned());
     }
+    let (kind, script) = EXPIRING[fastrand::usize(..EXPIRING.len())];
+    let key = format!("{kind}{}", fastrand::usize(..EXPIRING_KEYS));
+    write(&["EVAL", script, "1", &key])?;
+    if kind == "session" {
+        write(&["EXPIRE", &key, "800"])?;
+    }
     let reply = write(&["INCR", "counter"]);
     match reply {
         Some(_) => acknowledged.lock().unwrap().increments += 1,
@@ -203,6 +227,18 @@ fn assert_nothing_lost(node: &NodeProcess, all: &[Acknowledged]) {
         let lost: Vec<_> = ids.iter().filter(|id| !distinct.contains(id.as_str())).collect();
         assert!(lost.is_empty(), "{request:?} at {} lacks {lost:?}", node.name());
     }
+}
+
+/// Reads the keys that the scripts in `EXPIRING` write.
+fn expiring_keys(node: &NodeProcess) -> Vec<String> {
+    let reads = ["LRANGE list# 0 -1", "SMEMBERS set#", "GET limit#", "HGETALL session#"];
+    let read = |line: String| {
+        let words = Vec::from_iter(line.split(' '));
+        format!("{} until {}", node.ask(&words).text(), node.ask(&["PEXPIRETIME", words[1]]).text())
+    };
+    let lines =
+        (0..EXPIRING_KEYS).flat_map(|key| reads.map(|it| it.replace('#', &key.to_string())));
+    lines.map(read).collect()
 }
 
 /// The cluster's level at this node, then that of each replica.
@@ -288,6 +324,9 @@ fn upgrade(mode: &str, layout: &[&str]) {
         for node in &nodes {
             eventually(mode, || (node.status()["consistency"] == mode).then_some(()));
             assert_nothing_lost(node, &acknowledged);
+            eventually("equal TTLs", || {
+                (expiring_keys(node) == expiring_keys(&nodes[0])).then_some(())
+            });
             assert_eq!(node.status()["frames_damaged"], 0);
         }
     }

@@ -135,7 +135,7 @@ pub enum Refused {
 pub enum Why {
     /// The outcome depends on the key's current value.
     Condition,
-    /// The command returns a count that must include every earlier increment.
+    /// The command adds to a number by writing back the sum.
     Count,
     /// The command must give an element to exactly one client.
     Take,
@@ -143,16 +143,6 @@ pub enum Why {
     Together,
     /// The command addresses elements by index.
     Position,
-}
-
-impl Why {
-    /// Returns the error text for clients, which names the command `command_name`, the reason and the remedy.
-    pub fn refusal(self, command_name: &str) -> String {
-        let why = self.text();
-        format!(
-            "NEEDSSTRONG {command_name} {why}. It needs strong mode: run `quorumor mode strong`, or accept that risk with `--conditional-writes local`"
-        )
-    }
 }
 
 impl Answer {
@@ -164,32 +154,6 @@ impl Answer {
                 OVERHEAD_BYTES + all.iter().map(Self::bytes).sum::<usize>()
             }
             _ => OVERHEAD_BYTES,
-        }
-    }
-}
-
-impl Why {
-    /// Describes the risk in eventual mode, as the rest of a sentence that begins with the command's name.
-    pub fn text(self) -> &'static str {
-        match self {
-            Self::Condition => {
-                "depends on the key's current value, and two peers could decide differently at \
-                 the same time"
-            }
-            Self::Count => {
-                "returns an exact count, and two peers could return the same number at the same \
-                 time"
-            }
-            Self::Take => {
-                "gives an element to one client only, and two peers could pop it at the same time"
-            }
-            Self::Together => {
-                "makes several commands atomic, and another peer's writes could fall between them"
-            }
-            Self::Position => {
-                "addresses an element by index, and another peer's elements could come before it \
-                 at the same time"
-            }
         }
     }
 }

@@ -14,12 +14,15 @@
 //!   whole-key cell. A write such as `HSET` includes an *end marker* instead. That cell supersedes the expired content,
 //!   but spares the writes of other nodes that recreate the key concurrently (`store::ends`).
 
+mod ttl;
+
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use super::clock_doubt::ClockDoubt;
 use super::random::StableRng;
 use super::staging::Staging;
-use super::{Answer, Mode, Moment, Refused, Writer};
+use super::{Answer, MergeRules, Mode, Moment, Refused, Writer};
 use crate::protocol::command::change;
 use crate::protocol::command::context::{Context, Effects};
 use crate::protocol::model::cell::{CellWrite, Cells, Content, Field, Key, RESERVED_PREFIX, Seen};
@@ -51,6 +54,7 @@ pub(in crate::protocol::command) struct Execution<'a> {
     pub(in crate::protocol::command) read_limit: Option<(&'a Limit, Extent)>,
     /// Set for a write at a node whose clock is in doubt.
     pub(in crate::protocol::command) clock_doubt: Option<&'a ClockDoubt>,
+    pub(in crate::protocol::command) rules: MergeRules,
     reader: &'a Reader,
     /// `None` for a read without the shard's lock, which has only `reader`.
     store: Option<&'a Store>,
@@ -60,7 +64,7 @@ pub(in crate::protocol::command) struct Execution<'a> {
     writer: Writer,
     /// The cells that the task has written so far, in order.
     cells: Cells,
-    /// The total size of the values in `cells`.
+    /// The total size of the values in `cells`, and of the names in `missed_deletes`.
     written_bytes: usize,
     /// The latest time among the end markers that this task has written; see `causal_context`.
     end_marker_time_max: WallTime,
@@ -68,6 +72,8 @@ pub(in crate::protocol::command) struct Execution<'a> {
     /// While staging, cells get their causal context only in `finish`. This lists each such cell's index in `cells`,
     /// with the value that `end_marker_time_max` had when the cell was written.
     awaiting_causal_context: Vec<(usize, WallTime)>,
+    /// The stored names of the keys that a `DEL` of this transaction or script has not found, numbered in order.
+    missed_deletes: BTreeMap<Key, usize>,
     /// The names of the keyspace events to attach to the next values, and to the next tombstones. `None` if this
     /// execution attaches none.
     event_hints: Option<(&'static str, &'static str)>,
@@ -81,6 +87,7 @@ pub(in crate::protocol::command) struct Savepoint {
     random: StableRng,
     end_marker_time_max: WallTime,
     published_count: usize,
+    missed_delete_count: usize,
     has_written_reserved: bool,
 }
 
@@ -98,6 +105,7 @@ impl<'a> Execution<'a> {
             script_work: 0,
             read_limit: None,
             clock_doubt: None,
+            rules: MergeRules::default(),
             reader,
             store,
             now: moment.wall,
@@ -109,6 +117,7 @@ impl<'a> Execution<'a> {
             end_marker_time_max: WallTime(0),
             staging: None,
             awaiting_causal_context: Vec::new(),
+            missed_deletes: BTreeMap::new(),
             event_hints: None,
             has_written_reserved: false,
         }
@@ -220,6 +229,7 @@ impl<'a> Execution<'a> {
             random: self.random.clone(),
             end_marker_time_max: self.end_marker_time_max,
             published_count: self.effects.published.len(),
+            missed_delete_count: self.missed_deletes.len(),
             has_written_reserved: self.has_written_reserved,
         }
     }
@@ -230,6 +240,7 @@ impl<'a> Execution<'a> {
         self.cells.truncate(savepoint.cell_count);
         self.awaiting_causal_context.retain(|(index, _)| *index < savepoint.cell_count);
         self.effects.published.truncate(savepoint.published_count);
+        self.missed_deletes.retain(|_, number| *number < savepoint.missed_delete_count);
         (self.random, self.end_marker_time_max, self.has_written_reserved) = (
             savepoint.random.clone(),
             savepoint.end_marker_time_max,
@@ -243,7 +254,8 @@ impl<'a> Execution<'a> {
             .for_each(|(index, cell)| drop(staging.add(cell, index, self.now)));
         staging.pin(savepoint.cell_count);
         self.staging = Some(staging);
-        self.written_bytes = self.cells.iter().map(value_bytes).sum();
+        let name_bytes = self.missed_deletes.keys().map(|name| name.len());
+        self.written_bytes = self.cells.iter().map(value_bytes).chain(name_bytes).sum();
     }
 
     /// Ends the savepoint, after which the values of overwritten cells may be freed again.
@@ -532,12 +544,23 @@ impl<'a> Execution<'a> {
 
     /// Deletes a key. Returns whether it existed.
     pub(in crate::protocol::command) fn delete(&mut self, key: &[u8]) -> bool {
-        // If the clock is in doubt, also delete a key that looks expired. The effect then does not depend on the clock,
-        // so keep these reads from refusing the task.
+        // A key that looks expired may be live at another node, by a renewal or by its clock, and is deleted too. The
+        // effect then does not depend on the clock, so keep this read from refusing the task. Voters cannot do that,
+        // because they purge expired keys at different times.
         let doubt = self.clock_doubt.take();
-        let exists = self.kind(key).is_some();
-        if exists || doubt.is_some() && self.read(key, |view| view.invisible_deadline().is_some()) {
+        let deletes_expired =
+            doubt.is_some() || self.rules.replaces_missed_keys && self.mode == Mode::Eventual;
+        let (exists, leftover) =
+            self.read(key, |view| (view.kind().is_some(), view.invisible_deadline()));
+        let is_expired = leftover.is_some_and(|it| it <= self.now || doubt.is_some());
+        if exists || deletes_expired && is_expired {
             self.put(key, Field::whole_key(), Content::Tombstone);
+        } else if self.rules.replaces_missed_keys && self.is_staging() {
+            let (name, number) = (Key::from(&*self.stored_name(key)), self.missed_deletes.len());
+            self.missed_deletes.entry(name).or_insert_with(|| {
+                self.written_bytes += key.len();
+                number
+            });
         }
         self.clock_doubt = doubt;
         exists
@@ -574,13 +597,19 @@ impl<'a> Execution<'a> {
                 store.is_flushing()
             }
         };
-        if !self.may_have_concurrent_writes() || self.store.is_some_and(is_flushing) {
+        // After a `DEL` in the same task, the new key must also replace what other nodes have written meanwhile.
+        let was_deleted = !self.missed_deletes.is_empty()
+            && self.missed_deletes.contains_key(&*self.stored_name(key));
+        if was_deleted || !self.may_have_concurrent_writes() || self.store.is_some_and(is_flushing)
+        {
             return self.replace_absent_key(key);
         }
-        // A key that looks absent may still have a deadline in the store. This reads that deadline, together with the
-        // time that an end marker for the key would get.
+        // A key that looks absent may still have deadlines in the store. If it has expired, this also reads the time
+        // that an end marker for the key would get.
+        let now = self.now;
         let read_leftover_ttl = |view: VisibleKey<'_>| {
-            view.invisible_deadline().map(|deadline| (deadline, view.end_marker_time()))
+            let is_expired = view.invisible_deadline().is_some_and(|deadline| deadline <= now);
+            view.all_deadlines().next().map(|_| is_expired.then(|| view.end_marker_time()))
         };
         let Some(leftover_ttl) =
             self.read(key, |view| view.kind().is_none().then(|| read_leftover_ttl(view)))
@@ -588,15 +617,13 @@ impl<'a> Execution<'a> {
             // The key exists.
             return;
         };
-        let (now, stored_name) = (self.now, self.stored_name(key));
+        let stored_name = self.stored_name(key);
         let is_first_write =
             self.staging.as_ref().is_none_or(|staging| !staging.has_written(&stored_name));
         match leftover_ttl {
             // The key has not expired, but it is empty and only its TTL is left. Remove that TTL.
-            Some((deadline, _)) if deadline > now => {
-                return self.put_unhinted_tombstone(key, role::deadline_field());
-            }
-            Some((_, marker_time)) => {
+            Some(None) => return self.with_events(("", ""), |cx| cx.remove_deadlines(key)),
+            Some(Some(marker_time)) => {
                 self.end_marker_time_max = self.end_marker_time_max.max(marker_time);
                 // The key has expired, and needs an end marker. But suppose that all members have agreed that the key
                 // may be purged, and that member B has purged it and then written it anew. B no longer knew of the
@@ -632,49 +659,15 @@ impl<'a> Execution<'a> {
 
     /// Writes a tombstone without a keyspace event hint.
     fn put_unhinted_tombstone(&mut self, key: &[u8], field: Field) {
-        let events = self.event_hints.take();
-        self.put(key, field, Content::Tombstone);
-        self.event_hints = events;
+        self.with_events(("", ""), |cx| cx.put(key, field, Content::Tombstone));
     }
 
-    /// Sets the expiry time of an existing key, in milliseconds since 1970. A time in the past deletes the key.
-    pub(in crate::protocol::command) fn expire(&mut self, key: &[u8], deadline: u64) {
-        if deadline <= self.now.0 {
-            self.put(key, Field::whole_key(), Content::Tombstone);
-        } else {
-            let value = Content::from(&role::deadline_value(deadline)[..]);
-            self.put(key, role::deadline_field(), value);
-        }
-    }
-
-    /// Removes a key's TTL at a client's request. Returns whether it had one.
-    pub(in crate::protocol::command) fn persist(&mut self, key: &[u8]) -> bool {
-        let had_ttl = self.remove_visible_ttl(key);
-        if had_ttl {
-            self.record_ttl_change();
-        }
-        had_ttl
-    }
-
-    fn remove_visible_ttl(&mut self, key: &[u8]) -> bool {
-        let had_ttl = self.read(key, |view| view.kind().is_some() && view.deadline().is_some());
-        if had_ttl {
-            self.put(key, role::deadline_field(), Content::Tombstone);
-        }
-        had_ttl
-    }
-
-    /// Removes a key's TTL, even if the key has just lost its last element.
-    pub(in crate::protocol::command) fn remove_any_ttl(&mut self, key: &[u8]) {
-        // Without staging, the key still looks as before the removal, and its TTL is visible. With staging it
-        // already looks absent, and only the leftover TTL remains.
-        let has_leftover_ttl = |view: VisibleKey<'_>| view.invisible_deadline().is_some();
-        if !self.remove_visible_ttl(key)
-            && self.may_have_concurrent_writes()
-            && self.read(key, has_leftover_ttl)
-        {
-            self.put(key, role::deadline_field(), Content::Tombstone);
-        }
+    /// Runs `write` with other keyspace events; see `set_events`.
+    fn with_events(&mut self, events: (&'static str, &'static str), write: impl FnOnce(&mut Self)) {
+        let usual_events = self.event_hints;
+        self.event_hints = usual_events.and(Some(events));
+        write(self);
+        self.event_hints = usual_events;
     }
 
     /// Removes the TTL of a collection of `kind` that has lost its last element. Concurrent writes can leave a key with

@@ -15,7 +15,7 @@ use super::{ANSWER_BYTES_MAX, Answer, Argument, Refused, Why};
 use crate::protocol::command::change::REPLACED;
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::database::Database;
-use crate::protocol::model::{glob, role};
+use crate::protocol::model::glob;
 use crate::protocol::store::Kind;
 
 use super::Mode;
@@ -393,7 +393,7 @@ impl KeyCopy {
             cx.put(key, field, Content::from(value));
         }
         if let Some(deadline) = self.deadline {
-            cx.put(key, role::deadline_field(), Content::from(&role::deadline_value(deadline)[..]));
+            cx.expire_new_key(key, deadline);
         }
     }
 }

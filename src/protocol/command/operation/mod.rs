@@ -56,6 +56,8 @@ mod part;
 #[cfg(test)]
 pub(crate) mod property_tests;
 mod random;
+mod risk;
+mod rules;
 mod sets;
 mod sorted;
 mod staging;
@@ -79,6 +81,7 @@ pub(in crate::protocol::command) use clock_doubt::ClockDoubt;
 pub(in crate::protocol::command) use execution::{Execution, check_names};
 pub(in crate::protocol::command) use keys::KeyCopy;
 pub(in crate::protocol::command) use random::StableRng;
+pub(crate) use rules::MergeRules;
 pub(in crate::protocol::command) use text::write as write_text;
 
 pub use crate::protocol::model::number::{exact_score, float, integer, range_end, score};

@@ -15,10 +15,13 @@ use super::execution::Execution;
 use super::keys::Ends;
 use super::{Answer, Argument, Mode, Refused, TEXT_BYTES_MAX, Why};
 use crate::protocol::model::cell::{Content, Field};
+use crate::protocol::model::id::Origin;
 use crate::protocol::model::level::LEVEL_23;
+use crate::protocol::model::number;
 use crate::protocol::model::number::{FloatSumError, clamp_counter, integer};
-use crate::protocol::model::{number, role};
-use crate::protocol::store::Kind;
+use crate::protocol::model::role::{self, Count};
+use crate::protocol::model::stamp::{Lamport, Stamp};
+use crate::protocol::store::{Kind, VisibleKey};
 
 /// The effect of a write on the key's TTL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -315,7 +318,7 @@ pub(in crate::protocol::command) fn write(
     }
     cx.put(key, Field::whole_key(), Content::from(value));
     if let Some(deadline) = new_deadline.or(kept_deadline) {
-        cx.expire(key, deadline);
+        cx.expire_new_key(key, deadline);
     }
 }
 
@@ -418,7 +421,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
         let before = before.ok_or(Refused::NotInteger);
         let is_absent = view.kind().is_none();
         let old_total_fits = old_total.map(|total| i64::try_from(total).is_ok());
-        let own_count = view.count_of_origin(cx.origin()).filter(|_| !is_absent);
+        let own_count = view.count_of_origin(cx.origin()).unwrap_or_else(|| new_count(cx, view));
         (before, own_count, is_absent, old_total_fits)
     })?;
     let new_total = before? + i128::from(by);
@@ -429,12 +432,8 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     if new_total != after.into() && moves_away_from_zero {
         return Err(Refused::Overflow);
     }
-    // Compute this origin's new count, or `None` if it would overflow. A count is an amount and the stamp of its first
-    // increment. An existing count keeps that start stamp, and a new one (`None`) starts at this write. If the old
-    // count began before the last `SET`, that `SET` has superseded it, so `own_count` is `None`.
-    let new_count = own_count.map_or(Some((by, None)), |(amount, start_stamp)| {
-        Some((amount.checked_add(by)?, Some(start_stamp)))
-    });
+    // This origin's new count, or `None` if it would overflow.
+    let new_count = own_count.total.checked_add(by).map(|total| Count { total, ..own_count });
     // Strong mode writes the result as a string instead of a count if the old total or the new count does not fit 64
     // bits, or if the wire level requires it:
     // - Below level 23, the log never writes counts.
@@ -446,13 +445,27 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     if cx.mode() == Mode::Strong && !may_write_count {
         write(cx, key, after.to_string().as_bytes(), Expiry::Keep);
     } else {
-        let (amount, start_stamp) = new_count.ok_or(Refused::Overflow)?;
+        let new_count = new_count.ok_or(Refused::Overflow)?;
         if is_absent {
             cx.prepare_new_key(key);
         }
-        cx.put(key, role::count_field(cx.origin()), role::count_value(amount, start_stamp));
+        cx.put(key, role::count_field(cx.origin()), new_count.encode());
     }
     Ok(Answer::Integer(after))
+}
+
+/// Returns the empty count with which this origin begins to increment a key. Under a TTL it is dated, so that a
+/// concurrent `SET` or `DEL` which removes the TTL cannot leave a counter that never expires.
+fn new_count(cx: &Execution<'_>, key: VisibleKey<'_>) -> Count {
+    let dated = cx.rules.dates_counts_in.and_then(|epoch| {
+        let (_, stamp) =
+            key.deadline_cell().filter(|(value, _)| role::deadline(value).is_some())?;
+        // A TTL that this task has set has a placeholder for its stamp, and will be as old as the count anyway. One of
+        // an earlier epoch must not expose the count to late writes.
+        (stamp.epoch <= epoch)
+            .then(|| stamp.max(Stamp { epoch, lamport: Lamport(0), origin: Origin(0) }))
+    });
+    Count { dated, ..Count::default() }
 }
 
 fn add_float(cx: &mut Execution<'_>, key: &[u8], by: &[u8]) -> Result<Answer, Refused> {

@@ -22,6 +22,7 @@
 //! 5. A left-out replica's collected delete, if late writes cannot merge or the delete would leave a fragment of a
 //!    stream.
 //! 6. All our other new cells of the key, if our write to the whole key is an orphan.
+//! 7. A count that began under a TTL which the peer has removed without a trace. The counter would never expire.
 
 use std::collections::BTreeSet;
 
@@ -87,12 +88,10 @@ fn is_stream(cell: &CellWrite) -> bool {
     cell.field.first() == Some(&role::STREAM)
 }
 
-/// Whether the cells of a key include an expiry time at or before `by`.
-fn has_expired<'c>(mut cells: impl Iterator<Item = &'c Stamped>, by: WallTime) -> bool {
-    let has_passed = |value| role::deadline(value) <= by.0;
-    cells.any(|(.., cell)| {
-        cell.field == role::deadline_field() && cell.content.value().is_some_and(has_passed)
-    })
+/// Whether the key with these cells expires at or before `by`.
+fn has_expired<'c>(cells: impl Iterator<Item = &'c Stamped>, by: WallTime) -> bool {
+    let visible = role::visible_deadline(cells.map(|(stamp, _, cell)| (*stamp, cell)));
+    visible.and_then(|(_, deadline)| deadline).is_some_and(|deadline| deadline <= by.0)
 }
 
 pub(super) fn is_live_count(cell: &CellWrite) -> bool {
@@ -238,6 +237,10 @@ impl<'a> KeySides<'a> {
                 self.join.peer_has_dropped(*dot) && self.join.state.level().get() < LEVEL_23;
             return if is_refused { CellDisposition::Remove } else { CellDisposition::Keep };
         }
+        if is_live_count(cell) && self.would_outlive_its_ttl(our_version) {
+            let is_expired = has_expired(self.only_ours.iter(), self.join.state.wall());
+            return if is_expired { CellDisposition::Redundant } else { CellDisposition::Orphan };
+        }
         if is_live_count(cell) && self.may_repeat_old_increments(our_version) {
             return CellDisposition::Orphan;
         }
@@ -289,6 +292,18 @@ impl<'a> KeySides<'a> {
             && parts.reduce(i64::wrapping_add) == Some(amount(sum))
     }
 
+    /// Whether our count began under a TTL, and would be left without any. The peer has then deleted or purged the key.
+    fn would_outlive_its_ttl(&self, (stamp, _, cell): &Stamped) -> bool {
+        let our_new_cells =
+            self.only_ours.iter().filter(|(_, dot, _)| !self.join.their_context.contains(*dot));
+        let start = role::superseding_threshold(Role::Count, *stamp, &cell.content);
+        role::is_dated(&cell.content)
+            && !self.their_cells().chain(our_new_cells).any(|(other_stamp, _, other)| {
+                Role::of(&other.field) == Role::Deadline && is_live(other)
+                    || role::supersedes_older_cells(&other.field) && *other_stamp > start
+            })
+    }
+
     /// Whether our count may include increments that the peer has already merged into a sum, or has deleted with a
     /// tombstone that it has since collected. Merging the count would then add those increments twice, or bring them
     /// back.
@@ -300,7 +315,7 @@ impl<'a> KeySides<'a> {
             // The peer still has a live version of the count, so the two merge as usual unless that version is a sum.
             return role::is_merged_count_cell(their_count);
         }
-        // The count's owner is the origin whose increments it stores. `count_start` is the stamp of the first of them.
+        // The count's owner is the origin whose increments it stores.
         let owner = role::origin_in_field(&cell.key, &cell.field);
         let is_owner_dropped =
             owner.zip(self.join.their_context.fold).is_some_and(|(it, fold)| fold.drops(it));
@@ -352,8 +367,8 @@ impl<'a> KeySides<'a> {
     /// For example, origin A's count is 5 when this replica deletes the key, and the tombstone is later collected. A
     /// has not seen the delete, and increments its count to 7. Merging that version would bring back the deleted 5.
     pub(super) fn has_deleted_increments(&self, stamp: Stamp, dot: Dot, cell: &CellWrite) -> bool {
-        let (state, count_start) =
-            (self.join.state, role::superseding_threshold(Role::Count, stamp, &cell.content));
+        let (state, value) = (self.join.state, cell.content.value().unwrap_or_default());
+        let count_start = role::first_increment(value, stamp);
         // `count_start` is the stamp of the count's first version. This replica has all of the origin's dots up to
         // `seq`. If a stored cell among them has the stamp `count_start` or a later one, the first version was among
         // them too.
@@ -391,7 +406,7 @@ impl Join<'_> {
     }
 
     /// Whether the last switch to strong mode completed without this cell, which the peer has not seen. A count is
-    /// judged by the stamp of its first increment (`role::superseding_threshold`).
+    /// judged by its start stamp, which is of the epoch of its first increment.
     fn is_late_write(&self, ledger: &Ledger, (stamp, dot, cell): &Stamped) -> bool {
         let judged_stamp = role::superseding_threshold(
             role::role_of(&cell.key, &cell.field),

@@ -97,6 +97,7 @@ fn of_cell(CellWrite { key, field, content, .. }: &CellWrite) -> String {
         (Role::Sorted, Some(_)) => format_command("ZADD", [key, role::name(field)]),
         (Role::Sorted, None) => format_command("ZREM", [key, role::name(field)]),
         (Role::List, Some(value)) => format_command("PUSH", [key, value]),
+        (Role::Deadline, Some([])) => format_command("PERSIST", [key]),
         (Role::Deadline, Some(_)) => format_command("EXPIRE", [key]),
         _ => format_command("CHANGE", [key]),
     };

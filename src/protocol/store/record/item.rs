@@ -11,7 +11,7 @@
 //! 2. The offset of the cell's writer in the list of writers. Cells refer to their writer by offset, so each can be
 //!    read and replaced without the others.
 //! 3. The *owner*, if it is not the writer's origin. The owner is the origin that is part of the field of a count, a
-//!    set member or a list element.
+//!    set member, a list element or a deadline.
 //! 4. The index of a list element. It has no flag, because every list element has one.
 //! 5. The differences of the cell's Lamport counter and sequence number from the writer's bases.
 //! 6. The causal context.
@@ -36,6 +36,20 @@ const LAMPORT: u8 = 1 << 5;
 const SEQ: u8 = 1 << 6;
 const CONTEXT: u8 = 1 << 7;
 
+/// The stems of the shared deadline and of an origin's. They sort as their fields do.
+const SHARED_DEADLINE_STEM: &[u8] = b"D";
+const OWNED_DEADLINE_STEM: &[u8] = b"d";
+
+/// Returns the role of the control with this stem. Except for a deadline, that is its whole field.
+#[inline(always)]
+pub(super) fn control_role(stem: &[u8]) -> Role {
+    match stem.len() {
+        0 => Role::Other,
+        1 => Role::Deadline,
+        _ => Role::EndMarker,
+    }
+}
+
 /// A cell's causal context, in two parts. The first has the dots that its writer had seen. The second has the dots of
 /// further versions that lost to this one when they were merged at this replica.
 pub(in crate::protocol::store) type CausalContext<'a> = [&'a Seen; 2];
@@ -44,9 +58,10 @@ pub(in crate::protocol::store) type CausalContext<'a> = [&'a Seen; 2];
 #[derive(Clone, Copy)]
 pub(in crate::protocol::store) struct SplitField<'a> {
     pub(in crate::protocol::store) role: Role,
-    /// The name of a hash field or a member, the number of a list element, or else the whole field.
+    /// The name of a hash field or a member, the number of a list element, one byte for a deadline, or else the
+    /// whole field.
     pub(in crate::protocol::store) stem: &'a [u8],
-    /// The origin in the field of a count, a set member or a list element.
+    /// The origin in the field of a count, a set member, a list element or a deadline.
     owner: Option<Origin>,
     /// For a list element, its index among the elements of one push. Otherwise 0.
     push_index: u32,
@@ -56,7 +71,7 @@ pub(in crate::protocol::store) struct SplitField<'a> {
 #[derive(Clone, Copy)]
 pub(in crate::protocol::store) struct PackedCell<'a> {
     flags: u8,
-    pub(super) role: Role,
+    pub(in crate::protocol::store) role: Role,
     pub(in crate::protocol::store) stem: &'a [u8],
     pub(in crate::protocol::store) value: Option<&'a [u8]>,
     /// The bytes after the value: the cell's remaining parts, and whatever follows the cell.
@@ -90,7 +105,11 @@ impl<'a> SplitField<'a> {
                 let index = field.last_chunk().map_or(0, |it| u32::from_be_bytes(*it));
                 (&field[1..9], origin(field[9..].first_chunk()), index)
             }
-            Role::Deadline | Role::EndMarker | Role::Other => (field, None, 0),
+            Role::Deadline => match origin(field.last_chunk()) {
+                None => (SHARED_DEADLINE_STEM, None, 0),
+                owner => (OWNED_DEADLINE_STEM, owner, 0),
+            },
+            Role::EndMarker | Role::Other => (field, None, 0),
         };
         Self { role, stem, owner, push_index: index }
     }
@@ -102,7 +121,7 @@ impl<'a> SplitField<'a> {
     }
 
     /// Whether the cell is a part of a collection or counter. The other cells apply to the key as a whole: the
-    /// whole-key cell (a string, or the key's tombstone), the deadline, and the markers of past expiries.
+    /// whole-key cell (a string, or the key's tombstone), the deadlines, and the markers of past expiries.
     #[inline]
     pub(in crate::protocol::store) fn is_element(&self) -> bool {
         match self.role {
@@ -122,7 +141,10 @@ impl<'a> SplitField<'a> {
             Role::Count => role::count_field(owner),
             Role::Set => role::set_field(self.stem, owner),
             Role::List => role::list_field(self.list_position()),
-            Role::Deadline | Role::EndMarker | Role::Other => Field::new(self.stem),
+            Role::Deadline => {
+                self.owner.map_or_else(role::shared_deadline_field, role::deadline_field)
+            }
+            Role::EndMarker | Role::Other => Field::new(self.stem),
         }
     }
 
@@ -245,6 +267,12 @@ impl<'a> PackedCell<'a> {
         self.read_cell_ref(&mut Unpacker::new(self.rest)).expect(INTACT)
     }
 
+    /// Whether this deadline cell is the one without an owner.
+    #[inline]
+    pub(in crate::protocol::store) fn is_shared_deadline(&self) -> bool {
+        self.stem == SHARED_DEADLINE_STEM
+    }
+
     #[inline]
     pub(in crate::protocol::store) fn has_causal_context(&self) -> bool {
         self.flags & CONTEXT != 0
@@ -294,8 +322,9 @@ impl<'a> PackedCell<'a> {
         let writer_offset = self.number_if(WRITER, rest)? as usize;
         let owner = match self.role {
             _ if self.flags & OWNER != 0 => rest.origin(),
+            Role::Deadline if self.is_shared_deadline() => None,
             // The owner is the writer, whose entry begins with its origin.
-            Role::Count | Role::Set | Role::List => {
+            Role::Count | Role::Set | Role::List | Role::Deadline => {
                 Unpacker::new(self.writers.get(writer_offset..)?).origin()
             }
             _ => None,

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A *table* has two kinds of cells:
-//! - *Controls* apply to the whole key. They are the whole-key cell (a string or the key's deletion), the deadline, and
+//! - *Controls* apply to the whole key. They are the whole-key cell (a string or the key's deletion), the deadlines, and
 //!   the markers of past expiries.
 //! - *Elements* make up the value, such as the fields of a hash. They all have the same `Role`. A key with values of
 //!   several types, which only concurrent writes produce, is not packed.
@@ -277,9 +277,8 @@ impl<'a> Record<'a> {
     pub(super) fn cell_at(&self, index: usize) -> PackedCell<'a> {
         let mut cell = self.element(self.directory[index]);
         if index < self.header.control_count.into() {
-            // The header's role applies only to elements. A cell's `stem` is its name as the record stores it. For a
-            // control that is the whole field, whose first byte gives the role.
-            cell.role = Role::of(cell.stem);
+            // The header's role applies only to elements.
+            cell.role = item::control_role(cell.stem);
         }
         cell
     }
@@ -300,8 +299,7 @@ impl<'a> Record<'a> {
         (0..self.header.control_count.into()).map(|index| self.cell_at(index))
     }
 
-    /// Returns the first control cell of a role. Only end markers can occur several times. `Role::Other` selects the
-    /// whole-key cell.
+    /// Returns the first control cell of a role. `Role::Other` selects the whole-key cell.
     #[inline]
     pub(super) fn control(&self, role: Role) -> Option<PackedCell<'a>> {
         if self.header.control_count == 0 {

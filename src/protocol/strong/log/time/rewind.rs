@@ -171,15 +171,12 @@ impl Log {
         // flush hides, and moves back a deadline that was computed from the wrong time.
         let cell_for_deadline = |(deadline, key_id): (u64, KeyId)| {
             let key = state.store().key_by_id(key_id)?;
-            let stamp = state.store().deadline_stamp(&key)?;
+            let (deadline_field, stamp) = state.store().visible_deadline_cell(&key)?;
             let (field, content) =
                 if deadline <= old_time.0 || state.store().is_hidden_by_flush(&key) {
                     (Field::whole_key(), Content::Tombstone)
                 } else if (stamp.epoch, stamp.lamport) > (rewind.epoch, rewind.since) {
-                    (
-                        role::deadline_field(),
-                        Content::from(&role::deadline_value(deadline - rewind_milliseconds)[..]),
-                    )
+                    (deadline_field, role::deadline_value(Some(deadline - rewind_milliseconds)))
                 } else {
                     return None;
                 };
