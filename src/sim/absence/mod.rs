@@ -18,7 +18,7 @@
 //! history in which two separate strong clusters meet ends there, with a check of the nodes' diagnoses
 //! (`Lan::check_and_end_split`).
 //!
-//! The tests in `serial` ask whether the merge rules themselves are right: whether one Redis server could give their
+//! `serial_tests` asks whether the merge rules themselves are right: whether one Redis server could give their
 //! results.
 //!
 //! The checks do not cover streams, scripts, two pending requests on one key, or commands within seconds of their key's
@@ -49,7 +49,7 @@ mod redis;
 #[cfg(test)]
 mod scripted_tests;
 #[cfg(test)]
-mod serial;
+mod serial_tests;
 #[cfg(test)]
 mod switch_tests;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Single cases of the merge rules for deletes, TTLs and counts, which `serial` meets rarely or does not check.
+//! Single cases of the merge rules for deletes, TTLs and counts, which `serial_tests` meets rarely or does not check.
 
 use std::collections::BTreeMap;
 

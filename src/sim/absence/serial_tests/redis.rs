@@ -148,9 +148,11 @@ impl Op {
 impl Value {
     pub(super) fn of(contents: &Contents) -> Self {
         let item = |text: &str| match text.split_once('=') {
-            Some((name, value)) => (name.parse().unwrap(), value.parse().unwrap()),
-            None if contents.key_type == Some(Type::String) => (0, text.parse().unwrap()),
-            None => (text.parse().unwrap(), 0),
+            Some((name, value)) => {
+                (name.parse().expect("a number"), value.parse().expect("a number"))
+            }
+            None if contents.key_type == Some(Type::String) => (0, text.parse().expect("a number")),
+            None => (text.parse().expect("a number"), 0),
         };
         let texts = contents.value.split(' ').filter(|_| contents.key_type.is_some());
         let mut items = Vec::from_iter(texts.map(item));
