@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::lock::Mutex;
 use crate::protocol::lifecycle::restore::{self, BackedUp};
+use crate::protocol::model::cell::CellWrite;
 use crate::protocol::model::role::{self, Role};
 use crate::server::host::moment;
 use crate::storage::{BackupPart, BackupReader};
@@ -31,11 +32,14 @@ impl KeyCount {
             cells.chunk_by(|BackedUp(one), BackedUp(next)| one.cell.key == next.cell.key)
         {
             let cells = || key_cells.iter().map(|BackedUp(kept)| (kept.stamp, &kept.cell));
-            let live = || cells().filter(|(_, cell)| cell.content.value().is_some());
-            let has_value = live().any(|(_, cell)| Role::of(&cell.field) != Role::Deadline);
+            let is_value = |cell: &CellWrite| {
+                cell.content.value().is_some() && Role::of(&cell.field) != Role::Deadline
+            };
+            let value_count = cells().filter(|(_, cell)| is_value(cell)).count() as u64;
+            let has_value = value_count > 0;
             let deadline = role::visible_deadline(cells()).and_then(|(_, deadline)| deadline);
             let has_expired = deadline.is_some_and(|deadline| deadline <= now.0);
-            self.values += live().count() as u64;
+            self.values += value_count + u64::from(deadline.is_some());
             self.keys += u64::from(has_value && !has_expired);
             self.deleted += u64::from(!has_value);
         }

@@ -218,7 +218,7 @@ impl Expiry {
     }
 
     /// Emits an event for each key that has expired by this node's clock since the last call.
-    fn emit_expiry_events(&mut self, state: &Replicated, output: &mut Output) {
+    pub(crate) fn emit_expiry_events(&mut self, state: &Replicated, output: &mut Output) {
         let (event_cursor, wall) = (self.event_cursor, state.wall());
         if !state.emits_changes() || event_cursor.0 > wall.0 {
             return;

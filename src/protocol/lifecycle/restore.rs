@@ -216,12 +216,9 @@ pub(crate) fn select_missing(
     };
     let visible_ttl = role::visible_deadline(cells.iter().map(|it| (it.0.stamp, &it.0.cell)));
     cells.retain_mut(|BackedUp(stored)| {
-        let is_kept = stored.cell.content == Content::Tombstone
+        stored.cell.content == Content::Tombstone
             || stored.cell.key.is_internal()
-            || keep_as_shared_ttl(stored.stamp, &mut stored.cell, visible_ttl);
-        *(if is_known(stored) { &mut counts.known } else { &mut counts.older }) +=
-            u64::from(!is_kept);
-        is_kept
+            || keep_as_shared_ttl(stored.stamp, &mut stored.cell, visible_ttl)
     });
     let live: Vec<_> = cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0).collect();
     // `all` is true for an empty list, so `live[0]` is reached only if it exists.

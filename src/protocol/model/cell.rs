@@ -446,6 +446,16 @@ impl Seen {
 
     /// Adds `dot`, and with it all earlier ones of its origin.
     pub fn insert(&mut self, dot: Dot) {
+        self.insert_sparing(dot, None);
+    }
+
+    /// Adds the dot of the version that a write removes. The merge depends on it, so a full context drops another.
+    pub(crate) fn insert_replaced(&mut self, dot: Dot) {
+        self.insert_sparing(dot, Some(dot.origin));
+    }
+
+    #[inline]
+    fn insert_sparing(&mut self, dot: Dot, spared: Option<Origin>) {
         // There is nearly always just one entry.
         let dots = self.0.get_or_insert_with(|| Box::new(Vec::with_capacity(1)));
         match dots.binary_search_by_key(&dot.origin, |seen| seen.origin) {
@@ -456,7 +466,8 @@ impl Seen {
         let has_expiry_entry = dots.last().is_some_and(|last| last.origin == EXPIRY_ORIGIN);
         let dot_count = dots.len() - usize::from(has_expiry_entry);
         if dot_count > SEEN_DOTS_MAX
-            && let Some(lowest) = (0..dot_count).min_by_key(|index| dots[*index].seq)
+            && let Some(lowest) =
+                (0..dot_count).min_by_key(|it| (Some(dots[*it].origin) == spared, dots[*it].seq))
         {
             dots.remove(lowest);
         }

@@ -20,12 +20,12 @@
 //! - A marker may be dropped for a marker with a later deadline and a greater stamp, which covers all that it covers.
 //! - A marker may be dropped for a string or a whole-key deletion with a greater stamp, which removes all cells with
 //!   lower start stamps.
-//! - Several nodes can write the same string, hash field, score or shared deadline. The greatest stamp wins, whether or not
-//!   its writer knew of the expiry. If a marker covers the winner, the winner is not dropped but becomes a tombstone.
-//!   It then still beats a version with a lower stamp that the marker does not cover.
-//! - A count, a set add, an origin's deadline or a list element has a single writer, and beats no other writer's value. So it is simply
-//!   dropped. A dropped add may have replaced the tombstone of an earlier removal. A replica that receives that
-//!   tombstone afterwards may store it, which is harmless, because it hides nothing.
+//! - Several nodes can write the same string, hash field, score or shared deadline. The greatest stamp wins, whether or
+//!   not its writer knew of the expiry. If a marker covers the winner, the winner is not dropped but becomes a
+//!   tombstone. It then still beats a version with a lower stamp that the marker does not cover.
+//! - A count, a set add, an origin's deadline or a list element has a single writer, and beats no other writer's value.
+//!   So it is simply dropped. A dropped add may have replaced the tombstone of an earlier removal. A replica that
+//!   receives that tombstone afterwards may store it, which is harmless, because it hides nothing.
 //!
 //! # Sending and collecting markers
 //!

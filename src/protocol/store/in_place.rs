@@ -224,7 +224,7 @@ impl Indexes {
     fn is_conflict_free(&self, record: &Record<'_>, role: Role, new: &NewCell) -> bool {
         let is_older = |control: PackedCell<'_>| match control.role {
             Role::Deadline => control.as_cell_ref().stamp <= new.stamp,
-            // The threshold of a count is the stamp of its first increment. For other cells it is their own stamp.
+            // The threshold of a count is its start stamp. For other cells it is their own stamp.
             _ => {
                 control.as_cell_ref().stamp
                     <= role::superseding_threshold(role, new.stamp, &new.content)

@@ -169,8 +169,8 @@ impl Reader {
     pub(crate) fn reflects_loser(&self, record: &Record) -> bool {
         let Some(entry) = self.map.get(&record.key) else { return false };
         // A value that lost to a TTL is still stored, and stays lost for as long as that TTL is the key's.
-        let (entry, ttl) = (&entry.view(), record.winner.ttl_deadline());
-        KeyRead::at(entry, ttl.unwrap_or(BEFORE_ANY_EXPIRY)).reflects(&record.loser)
+        let ttl = record.winner.ttl_deadline().filter(|_| !record.loser.is_deadline());
+        KeyRead::at(&entry.view(), ttl.unwrap_or(BEFORE_ANY_EXPIRY)).reflects(&record.loser)
     }
 }
 

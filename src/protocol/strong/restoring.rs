@@ -74,7 +74,7 @@ impl RestoreBatch {
                 let is_kept = keep_as_shared_ttl(backed_up.stamp, &mut cell, visible_ttl);
                 match cell.content.value() {
                     None => counts.deleted += 1,
-                    Some(_) if !is_kept => counts.older += 1,
+                    Some(_) if !is_kept => {}
                     Some(value) if value.len() > value_bytes_max || !cell.is_within_limits() => {
                         return Err(RestoreRefused::TooLarge { key: key.clone() });
                     }

@@ -141,11 +141,14 @@ impl WritePath<'_> {
         let CellWrite { key, field, content, seen } = cell;
         let change = self.state.emits_changes().then(|| {
             let change = Change::from_hint(event_code, &field, &content, is_last_of_key);
-            // An expired key has had its event. Deleting or recreating it is no `del`.
+            // Deleting or recreating an expired key is no `del`. Its `expired` event is due before the cell removes the
+            // deadline.
             let store = self.state.store();
-            let existed = store.reader().has_stored_value(&key)
-                && store.passed_deadline(&key, self.state.wall()).is_none();
-            (change, existed)
+            let is_expired = store.passed_deadline(&key, self.state.wall()).is_some();
+            if is_expired {
+                self.expiry.emit_expiry_events(self.state, output);
+            }
+            (change, !is_expired && store.reader().has_stored_value(&key))
         });
         // Notify the clients that are blocked on this key, and list it for watches.
         self.waiters.record_write(&key);

@@ -421,6 +421,7 @@ fn concurrent_requests_leave_what_one_redis_could() {
 /// `QUORUMOR_TEST_SEED` sets the first seed, and `QUORUMOR_TEST_SEEDS` their number.
 #[test]
 #[ignore = "takes minutes"]
+#[allow(clippy::disallowed_methods, reason = "the environment only chooses the run")]
 fn concurrent_requests_leave_what_one_redis_could_for_minutes() {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let first = number("QUORUMOR_TEST_SEED", 1_000);

@@ -6,6 +6,7 @@ use super::lan::{CheckedLan, Conditions, LONG_WAIT, SECOND};
 use super::scripted_tests::LAPTOP;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::restore::{Restored, select_missing};
+use crate::protocol::model::cell::SEEN_DOTS_MAX;
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::level::{LEVEL_30, LEVEL_31};
@@ -118,15 +119,39 @@ fn only_writes_without_a_ttl_of_their_own_are_listed_as_ended() {
 
 #[test]
 fn a_shortening_that_a_renewal_beats_is_listed() {
-    let mut lan = CheckedLan::new(Conditions::default());
-    lan.write(1, "session", &["SET v EX 100"]);
-    lan.leave(&[LAPTOP]);
-    lan.write(0, "session", &["EXPIRE 1"]);
-    lan.write(LAPTOP, "session", &["EXPIRE 200"]);
-    lan.advance(2 * SECOND);
-    lan.rejoin_and_check();
-    assert_eq!(lan.read(0, "session").value, "v");
-    assert_eq!(lan.conflict_records_by_key()["session"], ["expire > expire"]);
+    for shortening in ["EXPIRE 1", "EXPIRE 50"] {
+        let mut lan = CheckedLan::new(Conditions::default());
+        lan.write(1, "session", &["SET v EX 100"]);
+        lan.leave(&[LAPTOP]);
+        lan.write(0, "session", &[shortening]);
+        lan.write(LAPTOP, "session", &["EXPIRE 200"]);
+        lan.advance(2 * SECOND);
+        lan.rejoin_and_check();
+        assert_eq!(lan.read(0, "session").value, "v");
+        assert_eq!(lan.conflict_records_by_key()["session"], ["expire > expire"], "{shortening}");
+        // A node withdraws a record if a read soon shows the lost write again.
+        let mut records = lan.conflict_observer.records.iter();
+        assert!(!records.any(|it| lan.store().reader().reflects_loser(it)), "{shortening}");
+    }
+}
+
+/// The string's causal context is full, and the dots to remove have the lowest sequence numbers.
+#[test]
+fn a_shortening_takes_effect_on_a_key_that_many_origins_have_written() {
+    let mut lan = CheckedLan::new(Conditions { laptop_count: 1, ..Conditions::default() });
+    for _ in 0..SEEN_DOTS_MAX + 2 {
+        lan.restart(0);
+        lan.advance(SECOND / 4);
+        (0..8).for_each(|_| lan.write(0, "k", &["SET v"]));
+    }
+    lan.advance(SECOND);
+    lan.write_in_turn(1, "k", &["EXPIRE 900"]);
+    lan.write_in_turn(2, "k", &["EXPIRE 50"]);
+    assert_eq!(lan.seconds_left("k"), Some(50));
+    lan.write_in_turn(1, "k", &["EXPIRE 900"]);
+    lan.transact(2, &["EXPIRE k 40".to_owned(), "TTL k".to_owned()]);
+    lan.advance(SECOND / 20);
+    assert_eq!(lan.seconds_left("k"), Some(40));
 }
 
 /// The office deletes both counters and forgets that, while the laptop counts under their TTLs.
@@ -164,7 +189,9 @@ fn a_restore_writes_only_the_visible_ttl_and_only_cells_of_level_30() {
     let (mut cells, _) = lan.world.shard(0).unwrap().back_up(&Cursor::default(), usize::MAX);
     cells.retain(|it| *it.0.cell.key == *b"k");
     let empty = Replicated::empty(Config::new(NodeId(9), Origin(9), 1));
-    let (_, restored) = select_missing(&empty, lan.wall(), cells, &mut Restored::default());
+    let mut skipped = Restored::default();
+    let (_, restored) = select_missing(&empty, lan.wall(), cells, &mut skipped);
+    assert_eq!(skipped.older, 0, "a hidden TTL is no value of the backup");
     let restored = Vec::from_iter(restored.iter().map(|it| &it.cell));
     let deadlines = restored.iter().filter(|it| Role::of(&it.field) == Role::Deadline);
     let expected = (role::shared_deadline_field(), role::deadline_value(lan.read(0, "k").expiry));

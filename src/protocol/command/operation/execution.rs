@@ -142,10 +142,11 @@ impl<'a> Execution<'a> {
         for (index, end_marker_time_max) in std::mem::take(&mut self.awaiting_causal_context) {
             if surviving_indexes.binary_search(&index).is_ok() {
                 let cell = &self.cells[index];
-                let (key, seen) =
+                let (key, mut seen) =
                     self.causal_context(&cell.key, &cell.field, &cell.content, end_marker_time_max);
-                self.cells[index].key = key;
-                self.cells[index].seen.merge(&seen);
+                seen.merge(&cell.seen);
+                cell.seen.iter().for_each(|dot| seen.insert_replaced(dot));
+                (self.cells[index].key, self.cells[index].seen) = (key, seen);
             }
         }
         let mut indexes = 0..;
@@ -498,7 +499,7 @@ impl<'a> Execution<'a> {
         if let Some(replaced_dot) =
             replaced_dot.filter(|replaced_dot| replaced_dot.origin != self.origin())
         {
-            seen.insert(replaced_dot);
+            seen.insert_replaced(replaced_dot);
         }
         let mut cell = CellWrite { key, field, content, seen };
         if let Some((value_event, tombstone_event)) = self.event_hints {

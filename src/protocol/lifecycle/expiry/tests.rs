@@ -516,6 +516,25 @@ fn expiry_emits_one_timely_event() {
     }
 }
 
+#[test]
+fn a_write_just_after_an_expiry_does_not_swallow_its_event() {
+    let delete = Operation::Keys(Keys::Delete(vec!["key".into()]));
+    for write in [delete, Operation::set("key", "new", Deadline::None)] {
+        let mut cluster = Cluster::new(2);
+        (0..2).for_each(|node| cluster.shards[node].as_mut().unwrap().tell_changes(true));
+        // After the event of "first", the next check is `EVENT_DELAY` away.
+        cluster.set(0, "first", 30);
+        cluster.advance(EVENT_DELAY / 4);
+        cluster.set(0, "key", 30);
+        cluster.advance(30 * SECOND + EVENT_DELAY / 4);
+        (0..2).for_each(|node| cluster.wake(node));
+        assert_eq!(cluster.expiry_events.len(), 2);
+        cluster.execute(0, write);
+        cluster.advance(PURGE_TIME);
+        assert_eq!(cluster.expiry_events.len(), 4);
+    }
+}
+
 /// Each key gets exactly one event, even if more keys expire at the same time than one wake-up examines
 /// (`SLICE_KEYS_MAX`), and others expire 1 ms later.
 #[test]
