@@ -278,12 +278,13 @@ impl<'a> KeyRead<'a> {
             // The loser is stored but hidden. Find a cell that hides it, preferably the one at the other write's field.
             let other_cell = self.view.cell(&other.field).filter(|it| !it.field().is_whole_key());
             let elements = std::iter::once_with(|| self.view.elements(kind.role())).flatten();
-            return other_cell
-                .into_iter()
-                .chain(elements)
-                .chain(self.view.whole_key_cell())
-                .find(can_be_winner)
-                .map(side_of);
+            let mut cells =
+                other_cell.into_iter().chain(elements).chain(self.view.whole_key_cell());
+            // An end marker leaves a tombstone with the dot of the value that it has ended. That value stays lost
+            // whatever a read shows now.
+            let is_ended = loser.content.value().is_some()
+                && self.view.cell(&loser.field).is_some_and(|it| !it.is_live());
+            return cells.find(can_be_winner).map(side_of).or(is_ended.then_some(other));
         }
         // Otherwise `other` has won, with one exception. Suppose that `other` deleted a hash, and
         // its writer then set the loser's field again. A read shows that new value, so it is reported as the winner.

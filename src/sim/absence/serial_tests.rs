@@ -418,6 +418,25 @@ fn concurrent_requests_leave_what_one_redis_could() {
     check(0..300);
 }
 
+fn faults_of(seed: u64) -> Vec<(&'static str, String)> {
+    Run::of(Conditions { seed, ..Conditions::default() }, &mut Tally::new())
+}
+
+/// A key expires at one side, which recreates it as another type. The other side's later field is visible.
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn fields_that_a_hidden_recreation_ends_are_listed() {
+    assert_eq!(faults_of(16_532), []);
+}
+
+/// One node runs `INCR`, `EXPIRE` and `DEL`. Another has received only the first when it increments, so its count is
+/// not dated, and outlives the `DEL` without a TTL.
+#[test]
+#[ignore = "a count that begins between another node's INCR and EXPIRE can lose that TTL"]
+fn known_fault_a_count_that_precedes_its_ttl_can_outlive_it() {
+    assert_eq!(faults_of(15_777), []);
+}
+
 /// `QUORUMOR_TEST_SEED` sets the first seed, and `QUORUMOR_TEST_SEEDS` their number.
 #[test]
 #[ignore = "takes minutes"]
