@@ -160,6 +160,15 @@ pub(crate) fn host_and_port(text: &str, default_port: u16) -> Result<(String, u1
     if host.is_empty() || !host.bytes().all(is_name_byte) {
         return Err(format!("{text:?} is not an address: expected HOST or HOST:PORT"));
     }
+    // The system's resolver would read `10.88.0.010` as octal, and `10.88.10` as 10.88.0.10.
+    let is_number = |label: &str| {
+        label.bytes().all(|byte| byte.is_ascii_digit()) || label.to_lowercase().starts_with("0x")
+    };
+    if host.contains('.') && host.split('.').all(is_number) && host.parse::<Ipv4Addr>().is_err() {
+        return Err(format!(
+            "{host:?} is not an IPv4 address: expected four numbers from 0 to 255, without leading zeros"
+        ));
+    }
     Ok((host.to_owned(), port))
 }
 

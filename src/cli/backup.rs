@@ -1,12 +1,12 @@
 //! `quorumor backup`: copies a running node's data into a file.
 
-use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use async_std::future::timeout;
 use clap::Args;
+use futures_lite::{StreamExt, future};
 use http_body_util::BodyExt;
 use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -14,12 +14,14 @@ use serde::Serialize;
 
 use super::Exit;
 use super::client::{FetchError, HttpAddress, HttpArgs, send_request};
+use super::compare::is_dash;
 use super::exit::{json_text, print};
 use super::key_count::KeyCount;
+use super::output_file::{OutputFile, Readers};
 use super::settings::parse;
 use crate::server::admin::backup;
 use crate::storage::{BackupError, BackupPart, BackupReader, BackupSummary};
-use crate::system;
+use crate::system::{Signal, Signals};
 use crate::text::{counted, printable};
 
 /// How long the node may take to begin. It first catches up with its peers, and gives up well within this time.
@@ -87,16 +89,12 @@ enum BackupFailure {
          node's log has the reason; nothing was kept"
     )]
     Interrupted(u64),
+    #[error("the backup was stopped by a signal; nothing was kept")]
+    Stopped,
     #[error("cannot write {}: {source}; nothing was kept", path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error("wrote {}, but a power cut may lose it: cannot sync its directory: {source}", path.display())]
     Sync { path: PathBuf, source: io::Error },
-}
-
-/// The backup's destination: a file that is written under a temporary name, or standard output.
-enum Target {
-    File { file: File, temporary: PathBuf, path: PathBuf },
-    Stdout,
 }
 
 /// Creates a progress bar that counts bytes. It is drawn only on a terminal.
@@ -129,7 +127,7 @@ pub async fn run(mut args: BackupArgs) -> Exit {
     args.peer.override_address(args.address.take());
     let path = &args.file;
     let shown_path = path.display();
-    if path != Path::new("-") && path.exists() && !args.overwrite {
+    if !is_dash(path) && path.exists() && !args.overwrite {
         return Exit::Refused.because(format!(
             "{shown_path} already exists: name another file, or use --overwrite"
         ));
@@ -146,7 +144,7 @@ pub async fn run(mut args: BackupArgs) -> Exit {
     } else {
         format!("backed up {keys}, {bytes} bytes, into {shown_path}\n")
     };
-    let printed = if path == Path::new("-") {
+    let printed = if is_dash(path) {
         eprint!("{text}");
         Exit::Ok
     } else {
@@ -168,11 +166,23 @@ async fn download(args: &BackupArgs) -> Result<Downloaded, BackupFailure> {
     let request = timeout(BEGIN_TIME_MAX, send_request(&args.peer.http, Method::GET, route, None));
     let (_connection, response) = request.await.unwrap_or(Err(FetchError::TimedOut))?;
     let mut body = response.into_body();
-    let mut target = Target::open(&args.file)?;
+    let path = &args.file;
+    let failed = |source| {
+        let path = if is_dash(path) { "standard output".into() } else { path.clone() };
+        BackupFailure::Write { path, source }
+    };
+    // Restrict access, because the file holds all of the store's data.
+    let file = (!is_dash(path)).then(|| OutputFile::create(path, Readers::Owner));
+    let mut file = file.transpose().map_err(failed)?;
+    // Catch signals only to remove a temporary file. A write to a pipe can block, and they must then end the process.
+    let caught = file.as_ref().filter(|it| it.has_temporary());
+    let signals = caught.map(|_| Signals::new([Signal::Int, Signal::Term]));
+    let mut signals = signals.transpose().map_err(failed)?;
     let bar = bytes_bar(None);
     let mut reader = BackupReader::new();
     let (mut summary, mut warning, mut key_count) = (None, None, Some(KeyCount::default()));
-    while let Some(frame) = body.frame().await {
+    while let Some(frame) = future::or(stop(&mut signals), async { Ok(body.frame().await) }).await?
+    {
         let frame = frame.map_err(|_| BackupFailure::Interrupted(reader.bytes()))?;
         let Some(bytes) = frame.data_ref() else { continue };
         reader.push(bytes);
@@ -185,63 +195,25 @@ async fn download(args: &BackupArgs) -> Result<Downloaded, BackupFailure> {
                 BackupPart::End(end) => summary = Some(end),
             }
         }
-        target.write(bytes)?;
+        let written = match &mut file {
+            Some(file) => file.write_all(bytes),
+            None => io::stdout().write_all(bytes),
+        };
+        written.map_err(failed)?;
         bar.inc(bytes.len() as u64);
     }
     reader.finish()?;
-    target.finish()?;
+    file.as_ref().map_or_else(|| io::stdout().flush(), OutputFile::finish).map_err(failed)?;
+    let synced = file.as_ref().map_or(Ok(()), OutputFile::sync_name);
+    synced.map_err(|source| BackupFailure::Sync { path: path.clone(), source })?;
     bar.finish_and_clear();
     let summary = summary.ok_or(BackupError::Truncated { bytes: reader.bytes() })?;
     Ok(Downloaded { summary, key_count, warning })
 }
 
-impl Target {
-    fn open(path: &Path) -> Result<Self, BackupFailure> {
-        if path == Path::new("-") {
-            return Ok(Self::Stdout);
-        }
-        let mut temporary = path.as_os_str().to_owned();
-        temporary.push(format!(".{}.part", std::process::id()));
-        let temporary = PathBuf::from(temporary);
-        // Restrict access, because the file holds all of the store's data.
-        let file = system::create_secret(&temporary)
-            .map_err(|source| BackupFailure::Write { path: temporary.clone(), source })?;
-        Ok(Self::File { file, temporary, path: path.to_owned() })
-    }
-
-    fn write(&mut self, bytes: &[u8]) -> Result<(), BackupFailure> {
-        let (written, path) = match self {
-            Self::File { file, path, .. } => (file.write_all(bytes), path.clone()),
-            Self::Stdout => (io::stdout().lock().write_all(bytes), "standard output".into()),
-        };
-        written.map_err(|source| BackupFailure::Write { path, source })
-    }
-
-    /// Syncs the temporary file and renames it to its final name, or flushes standard output.
-    fn finish(mut self) -> Result<(), BackupFailure> {
-        let (finished, path) = match &mut self {
-            Self::File { file, temporary, path } => {
-                let renamed =
-                    system::sync_all(file).and_then(|()| system::rename(&*temporary, &*path));
-                if renamed.is_ok() {
-                    // Sync both: Windows persists a rename with the file, and Unix with its directory.
-                    system::sync_all(file)
-                        .and_then(|()| system::sync_parent(path))
-                        .map_err(|source| BackupFailure::Sync { path: path.clone(), source })?;
-                }
-                (renamed, path.clone())
-            }
-            Self::Stdout => (io::stdout().lock().flush(), "standard output".into()),
-        };
-        finished.map_err(|source| BackupFailure::Write { path, source })
-    }
-}
-
-impl Drop for Target {
-    fn drop(&mut self) {
-        if let Self::File { temporary, .. } = self {
-            // Clean up after a failure. After success, the temporary file has already been renamed.
-            let _ = fs::remove_file(temporary);
-        }
-    }
+/// Fails once one of the `signals` arrives.
+async fn stop<T>(signals: &mut Option<Signals>) -> Result<T, BackupFailure> {
+    let Some(signals) = signals else { return future::pending().await };
+    signals.next().await;
+    Err(BackupFailure::Stopped)
 }

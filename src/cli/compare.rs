@@ -29,6 +29,7 @@ use humantime::format_duration;
 
 use super::Exit;
 use super::exit::{print, with_sources};
+use super::output_file::{self, OutputFile, Readers};
 use super::settings::parse;
 use crate::lab::output::export::Export;
 use crate::lab::plan::config::{
@@ -401,7 +402,8 @@ fn check_outputs(options: &Options) -> Result<(), String> {
         let is_new = path.symlink_metadata().is_err();
         created_files.extend(is_new.then_some(path));
         let opened = File::options().append(true).create(true).open(path);
-        opened.map(drop).map_err(|error| format!("cannot write {}: {error}", path.display()))
+        let created = opened.and_then(|_opened| OutputFile::create(path, Readers::Usual));
+        created.map(drop).map_err(|error| format!("cannot write {}: {error}", path.display()))
     });
     // Look for clashes before the new files are removed, because `same_file` can resolve only existing paths.
     let other_files = || [&args.json, &args.csv, &args.baseline].into_iter().flatten();
@@ -477,7 +479,7 @@ fn write_to(
     let written = if is_dash(path) {
         write(&mut io::stdout().lock())
     } else {
-        File::create(path).and_then(|mut file| write(&mut file))
+        output_file::write(path, write)
     };
     written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }

@@ -1,19 +1,17 @@
 //! `quorumor link test`: measures round trips, loss and rates between the members of a running cluster. `--save` writes
 //! them as a network profile, which the simulator and `dev` can emulate.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
-
-use tempfile::NamedTempFile;
 
 use super::client::Endpoint;
 use super::compare::{COLUMNS_DEFAULT, attach, terminal_columns};
 use super::exit::{Exit, json_text, print};
+use super::output_file::{self, OutputFile, Readers};
 use crate::lab::results::network::Network;
 use crate::lab::run::link_test;
 use crate::net::load_profile;
-use crate::system;
 use crate::system::advice::quoted;
 use crate::text::printable;
 
@@ -58,13 +56,8 @@ fn check_target(path: &Path) -> Result<(), (Exit, String)> {
         let error = format!("{} exists and is no network profile: pass another name", shown(path));
         return Err((Exit::Failed, error));
     }
-    create_beside(path).map(drop).map_err(|error| (Exit::Failed, cannot_write(path, &error)))
-}
-
-/// Creates a temporary file in the folder of `path`, with the permissions of an ordinary new file.
-fn create_beside(path: &Path) -> io::Result<NamedTempFile> {
-    let folder = path.parent().unwrap_or(path);
-    tempfile::Builder::new().make_in(folder, |name| File::create_new(name))
+    let created = OutputFile::create(path, Readers::Usual);
+    created.map(drop).map_err(|error| (Exit::Failed, cannot_write(path, &error)))
 }
 
 fn cannot_write(path: &Path, error: &io::Error) -> String {
@@ -79,15 +72,8 @@ fn save_profile(network: &Network, path: &Path) -> Result<(), String> {
             "a part of the network was not measured, so {name} is unchanged: repeat the test, or pass a new name"
         ));
     }
-    let write = || {
-        // A symbolic link stays, and its target is replaced.
-        let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let mut file = create_beside(&target)?;
-        file.write_all(network.profile_toml().as_bytes())?;
-        system::sync_all(file.as_file())?;
-        file.persist(target).map(drop).map_err(io::Error::from)
-    };
-    write().map_err(|error| cannot_write(path, &error))?;
+    output_file::write(path, |to| to.write_all(network.profile_toml().as_bytes()))
+        .map_err(|error| cannot_write(path, &error))?;
     let profile = load_profile(&path.to_string_lossy()).map_err(|error| error.to_string())?;
     let columns = terminal_columns(io::stderr()).unwrap_or(COLUMNS_DEFAULT);
     eprintln!(

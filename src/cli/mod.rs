@@ -30,6 +30,7 @@ pub mod members;
 pub mod mode;
 pub mod node;
 pub mod orphans;
+mod output_file;
 mod recover;
 mod report;
 mod resp;

@@ -11,18 +11,17 @@ pub(super) mod last_directory;
 mod notify;
 pub(super) mod occupied;
 pub(super) mod password;
+mod reload;
 pub(super) mod siblings;
 
 use std::fmt;
-use std::fs;
-use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
 use clap::Args;
-use futures_lite::{StreamExt, future};
+use futures_lite::future;
 use serde::Serialize;
 
 use self::banner::StartContext;
@@ -32,7 +31,7 @@ use super::join::JoiningProgram;
 use super::settings::{HttpAuth, OnOff, Settings, YesNo, parse, tls};
 use super::shutdown::Shutdown;
 use super::stored::{self, JoinFiles};
-use super::{Exit, invite, join};
+use super::{Exit, invite, join, output_file};
 use crate::api::http::{HttpAccess, HttpListener, HttpSettings};
 use crate::api::resp::listener::RespListener;
 use crate::api::resp::settings::{CLIENTS_MAX, Settings as RespSettings};
@@ -48,7 +47,6 @@ use crate::protocol::model::config::{
 use crate::protocol::profile::Profile;
 use crate::server::{Layout, Node, NodeConfig, StartError, StartOptions, StorageConfig};
 use crate::storage::{StorageError, lock_holder};
-use crate::system::Signals;
 
 /// Runs one node until Ctrl-C or SIGTERM.
 ///
@@ -117,10 +115,12 @@ struct ServingNode {
 
 /// Runs a node until a shutdown signal, or until it leaves the cluster or halts.
 pub async fn run(args: NodeArgs) -> Exit {
+    let config = args.config.clone();
     let (settings, start_context) = match Box::pin(resolve_settings(args)).await {
         Ok(resolved) => resolved,
         Err(exit) => return exit,
     };
+    let sources = reload::Sources::new(config, &settings);
     let (shutdown, reloads) = match Shutdown::listen_with_reloads() {
         Ok(signals) => signals,
         Err(error) => return Exit::Failed.because(error),
@@ -161,12 +161,12 @@ pub async fn run(args: NodeArgs) -> Exit {
     });
     let stop = future::or(
         future::or(shutdown.requested(), notify_started),
-        future::or(invite_or_merge, reload_tls(reloads, &serving, &settings)),
+        future::or(invite_or_merge, reload::on_signals(reloads, &serving, &settings, &sources)),
     );
     let exit = wait_for_end(&serving.node, stop).await;
     if let Some(path) = &settings.ready_file {
         // The node is no longer ready. Ignore errors, because the file may have been removed already.
-        let _ = fs::remove_file(path);
+        let _ = output_file::remove(path);
     }
     serving.resp.close().await;
     serving.http.close().await;
@@ -278,23 +278,6 @@ fn check_not_in_use(
             "{report}\nFor another member of that node's cluster, run `quorumor node --instance 2` in its folder"
         ))),
     }
-}
-
-/// Reads the TLS files again on each signal. Never completes.
-async fn reload_tls(mut signals: Signals, serving: &ServingNode, settings: &Settings) {
-    while signals.next().await.is_some() {
-        match (&serving.tls, client_tls(settings)) {
-            (Some(tls), Ok(Some(fresh))) => {
-                tls.replace(&fresh);
-                log::info!("SIGHUP: new connections use the reloaded TLS files");
-            }
-            (_, Err(invalid)) => {
-                log::error!("SIGHUP: {}; the previous TLS files stay in use", invalid.message);
-            }
-            _ => log::info!("SIGHUP: no TLS files to reload; SIGTERM stops the node"),
-        }
-    }
-    future::pending().await
 }
 
 /// Waits until `stop` completes, or the node leaves the cluster or stops by itself.
@@ -605,8 +588,5 @@ fn write_ready(path: &Path, serving: &ServingNode) -> std::io::Result<()> {
         http: serving.http.address(),
     };
     let text = serde_json::to_string(&ready)?;
-    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
-    let mut file = fs::File::create(&temporary)?;
-    writeln!(file, "{text}")?;
-    fs::rename(&temporary, path)
+    output_file::write(path, |to| writeln!(to, "{text}"))
 }

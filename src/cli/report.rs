@@ -63,7 +63,7 @@ pub(super) fn run(args: &ReportArgs) -> Exit {
     if is_dash(&output) {
         return print(&page);
     }
-    if let Err(error) = std::fs::write(&output, page) {
+    if let Err(error) = super::output_file::write(&output, |to| to.write_all(page.as_bytes())) {
         return Exit::Failed.because(format!("cannot write {}: {error}", output.display()));
     }
     announce_report(&output);

@@ -103,12 +103,14 @@ impl PasswordRecord {
     }
 }
 
-/// Reads a password, without trailing white space, from a file that only its owner can access.
+/// Reads a password, without leading empty lines and trailing white space, from a file that only its owner can access.
 pub(crate) fn read_password(path: &Path) -> Result<PasswordForms, PasswordError> {
     let bytes = read_private(path)?;
     // If the file is not text, its bytes are the password.
     let text = text::decode(&bytes).ok();
     let decoded = text.as_ref().map_or(bytes.as_slice(), String::as_bytes);
+    let blank = &decoded[..decoded.len() - decoded.trim_ascii_start().len()];
+    let decoded = &decoded[blank.iter().rposition(|byte| *byte == b'\n').map_or(0, |it| it + 1)..];
     if decoded.trim_ascii_end().len() > PASSWORD_BYTES_MAX {
         log::warn!("only the first {PASSWORD_BYTES_MAX} bytes of {path:?} are the password");
     }

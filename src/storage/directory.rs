@@ -37,7 +37,7 @@ pub const BLOB_BYTES_MAX: usize = 1 << 20;
 /// The prefix of the files in which a node keeps the secret and the settings of the cluster that it has joined.
 const JOINED_PREFIX: &str = "joined.";
 
-pub(super) const FORMAT_FILE: &str = "format";
+pub(crate) const FORMAT_FILE: &str = "format";
 pub(crate) const LOCK_FILE: &str = "lock";
 /// The file that holds disk space for the time when the disk is full. It has no content, and may be missing.
 pub(super) const SPARE_FILE: &str = "spare";
@@ -227,7 +227,7 @@ fn blob_crc(name: &str, content: &[u8]) -> u32 {
 }
 
 /// Creates a directory with access only for this user, unless it exists.
-pub(super) fn create_if_absent(path: &Path) -> Result<(), StorageError> {
+pub(crate) fn create_if_absent(path: &Path) -> Result<(), StorageError> {
     if is_absent(path)? {
         system::create_private_directory(path)
             .map_err(|source| StorageError::io("create", path, source))?;
@@ -333,7 +333,7 @@ pub(super) fn journal_blob_path(path: &Path) -> PathBuf {
 }
 
 /// Returns a directory's sorted file names, except those that the operating system creates.
-pub(super) fn file_names(path: &Path) -> Result<Vec<String>, StorageError> {
+pub(crate) fn file_names(path: &Path) -> Result<Vec<String>, StorageError> {
     let listing = fs::read_dir(path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let listing = listing.map_err(|source| StorageError::io("list", path, source))?;
     let mut names: Vec<String> =

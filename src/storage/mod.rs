@@ -84,7 +84,7 @@ pub use backup::{BackupError, BackupPart, BackupReader, BackupSummary, BackupWri
 pub(crate) use budget::Pressure;
 pub use counts::JournalCounts;
 pub use directory::{BLOB_BYTES_MAX, Directory, FORMAT_VERSION, blob_path, has_journal, read_blob};
-pub(crate) use directory::{LOCK_FILE, lock_holder};
+pub(crate) use directory::{FORMAT_FILE, LOCK_FILE, create_if_absent, file_names, lock_holder};
 pub use error::{Rejected, Stopped, StorageError};
 pub use examine::{Examined, examine};
 pub use frame::PAYLOAD_BYTES_MAX;

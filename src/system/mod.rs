@@ -24,7 +24,7 @@ use std::fmt;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
@@ -186,18 +186,13 @@ pub(crate) fn is_clutter(name: &str) -> bool {
         || NAMES.iter().any(|it| it.eq_ignore_ascii_case(name))
 }
 
-/// If a directory is absent, empty, or has only files that are [clutter](is_clutter), returns those files. Returns
-/// `None` if it has any other file, or any subdirectory.
-pub(crate) fn only_clutter(directory: &Path) -> io::Result<Option<Vec<PathBuf>>> {
+/// Whether a directory is absent, or has nothing but [clutter](is_clutter).
+pub(crate) fn has_only_clutter(directory: &Path) -> io::Result<bool> {
     let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Some(Vec::new())),
-        entries => entries?,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
     };
-    let clutter_path = |entry: fs::DirEntry| {
-        let path = entry.path();
-        (is_clutter(&entry.file_name().to_string_lossy()) && path.is_file()).then_some(path)
-    };
-    entries.map(|entry| entry.map(clutter_path)).collect()
+    Ok(entries.iter().all(|entry| is_clutter(&entry.file_name().to_string_lossy())))
 }
 
 /// Syncs the directory that contains `path`, so that a new file's name survives a power cut.

@@ -4,6 +4,8 @@
 mod common;
 mod embed;
 mod examples;
+#[cfg(unix)]
+mod files;
 #[macro_use]
 #[path = "../common/harness.rs"]
 #[allow(dead_code, reason = "each test binary uses a part of this")]
@@ -14,7 +16,9 @@ mod password;
 #[cfg(unix)]
 mod released;
 mod replicas;
+mod settings;
 mod threads;
+mod voters;
 mod waits;
 mod watch;
 #[path = "../common/web.rs"]

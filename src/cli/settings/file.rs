@@ -3,7 +3,7 @@
 
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use bytesize::ByteSize;
@@ -12,7 +12,6 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
 use super::{PeerAddress, parse, peer_or_none};
-use crate::text::expand_home;
 
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected a string, a whole number or a boolean")]
@@ -73,7 +72,16 @@ pub(super) fn threads<'de, D: Deserializer<'de>>(from: D) -> Result<Option<usize
 }
 
 pub(super) fn path<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PathBuf>, D::Error> {
-    Ok(Option::<PathBuf>::deserialize(from)?.map(expand_home))
+    let check = |text: String| {
+        if text.contains(char::is_control) && !Path::new(&text).exists() {
+            return Err(format!(
+                "{text:?} has a control character, because a backslash in double quotes begins an \
+                 escape: use single quotes, or /"
+            ));
+        }
+        parse::typed_path(text.into())
+    };
+    Option::<String>::deserialize(from)?.map(check).transpose().map_err(D::Error::custom)
 }
 
 /// Reads a string or a list of strings, each of which may hold several peers separated by commas.

@@ -581,7 +581,7 @@ impl Settings {
             advertise: self.advertise.or(fallback.advertise),
             resp: self.resp.or(fallback.resp),
             http: self.http.or(fallback.http),
-            peer: if self.peer.is_empty() { fallback.peer } else { self.peer },
+            peer: if self.peer.iter().any(Option::is_some) { self.peer } else { fallback.peer },
             secret_file: self.secret_file.or(fallback.secret_file),
             second_secret_file: self.second_secret_file.or(fallback.second_secret_file),
             discovery: self.discovery.or(fallback.discovery),

@@ -83,7 +83,26 @@ pub(in crate::cli) fn strip_http_url(text: &str) -> &str {
 
 /// Parses a path and expands `~`, which shells do not do in `--flag=~/file`.
 pub(in crate::cli) fn path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().map(expand_home)
+    PathBufValueParser::new().try_map(typed_path)
+}
+
+/// Expands `~`. Refuses a variable that no shell has expanded, unless a file has that very name.
+pub(super) fn typed_path(path: PathBuf) -> Result<PathBuf, String> {
+    let path = expand_home(path);
+    let is_variable = |name: &str| match name.as_bytes() {
+        [b'$', first, ..] | [b'%', first, .., b'%'] => {
+            first.is_ascii_alphabetic() || *first == b'{'
+        }
+        _ => false,
+    };
+    let missing = path.ancestors().take_while(|it| !it.exists());
+    let variable = missing.filter_map(|it| it.file_name()?.to_str()).find(|it| is_variable(it));
+    match variable {
+        Some(variable) => Err(format!(
+            "the variable in {variable:?} is not expanded: write the path out, or begin it with ~"
+        )),
+        None => Ok(path),
+    }
 }
 
 /// Parses a number of a comma-separated list, ignoring spaces around it.

@@ -36,7 +36,7 @@ impl Export {
     /// for results. Files that the operating system adds, such as `.DS_Store`, do not count.
     pub(crate) fn create(directory: &Path) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
-        if crate::system::only_clutter(directory)?.is_none() {
+        if !crate::system::has_only_clutter(directory)? {
             return Err(io::Error::other("it is not empty; name a new directory"));
         }
         let mut writes = csv::Writer::from_path(directory.join(WRITES_FILE))?;

@@ -260,7 +260,7 @@ impl InputHandler<'_> {
                 self.send(to, message)
             }
             FollowUp::Fetch(members) => self.with_control(|_, cx| cx.fetch_from(members)),
-            FollowUp::EnterEpoch => self.enter_epoch(),
+            FollowUp::EnterEpoch => self.enter_epoch(&[]),
             FollowUp::RecordHardState => self.state.record_hard_state(self.hard_state, self.output),
             FollowUp::AdvanceSwitch => self.poll_switch(),
             FollowUp::FailSwitch(nodes) => self.with_control(|control, cx| {

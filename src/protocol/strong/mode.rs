@@ -162,7 +162,7 @@ mod tests {
         assert!(switch.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now));
         switch.record_blockers(vec![PEER]);
         (cx.hard_state.ledger.epoch, cx.hard_state.ledger.phase) = (Epoch(2), Phase::Settled);
-        switch.on_new_epoch(&mut cx);
+        switch.on_new_epoch(&mut cx, &[]);
         assert!(!switch.needs_poll(cx.view()));
         let [(Token(4), Reply::Switched(outcome))] = &parts.output.reply[..] else {
             panic!("{:?}", parts.output.reply)

@@ -46,8 +46,8 @@ use crate::protocol::wire::record::{
 use crate::server::host::identity::IDENTITY_BLOB;
 use crate::server::rpc::transfer::Slice;
 use crate::storage::{
-    BackupError, BackupPart, BackupReader, BackupWriter, Directory, Journal, JournalOptions,
-    StorageError, Sync,
+    BackupError, BackupPart, BackupReader, BackupWriter, Directory, FORMAT_FILE, Journal,
+    JournalOptions, StorageError, Sync, create_if_absent, file_names,
 };
 use crate::system;
 
@@ -57,8 +57,8 @@ const SLICE_BYTES: usize = 256 * 1024;
 /// How many bytes are read from a file at a time.
 const READ_BYTES: usize = 256 * 1024;
 
-/// The suffix of a data directory's name while it is being restored.
-const UNFINISHED_SUFFIX: &str = "restoring";
+/// The folder within a data directory in which its files are restored.
+const UNFINISHED_FOLDER: &str = "restoring";
 
 const LOCAL_ADVICE: &str = "`quorumor backup --local` copies only what this node holds";
 
@@ -491,9 +491,9 @@ pub enum MakeError {
         path: PathBuf,
     },
     /// An earlier attempt was interrupted.
-    #[error("{} was left behind by a restore that was interrupted: remove it, then try again", path.display())]
+    #[error("{} holds a restore that was interrupted: remove its files, then try again", path.display())]
     Unfinished {
-        /// The temporary directory that the attempt left.
+        /// The directory.
         path: PathBuf,
     },
     /// The backup cannot be read.
@@ -505,7 +505,7 @@ pub enum MakeError {
     /// The directory cannot be written.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The temporary directory cannot be renamed to the target.
+    /// The files cannot be moved into the target.
     #[error("cannot put the directory at {}: {source}", path.display())]
     Rename {
         /// The target path.
@@ -539,7 +539,8 @@ pub(crate) fn each_piece<E: From<MakeError>>(
 
 /// Creates a data directory from a backup, with a new node identity. Blocks.
 ///
-/// The directory is built under a temporary name beside `path`, so it appears complete or not at all.
+/// The files are written in a folder within `path`, which may be a mounted volume. No node starts on `path` until all
+/// of them are in place.
 ///
 /// The cells keep their stamps and dots. A node on this directory starts a new generation, so members of the backed-up
 /// cluster cannot overwrite its data. The exception is a cluster that has been in eventual mode ever since the backup.
@@ -554,32 +555,35 @@ pub fn make_directory(
     source: impl Read,
     progress: impl FnMut(u64),
 ) -> Result<Made, MakeError> {
-    // The target counts as empty if it has only *clutter*: files that the system creates, such as `.DS_Store`.
-    let Ok(Some(clutter)) = system::only_clutter(path) else {
+    let (unfinished, existed) = (path.join(UNFINISHED_FOLDER), path.exists());
+    // A node can start on a directory that has its `format`, so never advise emptying one.
+    if unfinished.exists() && !path.join(FORMAT_FILE).exists() {
+        return Err(MakeError::Unfinished { path: path.to_owned() });
+    }
+    if !system::has_only_clutter(path).unwrap_or(false) {
         return Err(MakeError::Exists { path: path.to_owned() });
-    };
-    let mut unfinished = path.as_os_str().to_owned();
-    unfinished.push(".");
-    unfinished.push(UNFINISHED_SUFFIX);
-    let unfinished = PathBuf::from(unfinished);
-    if unfinished.exists() {
-        return Err(MakeError::Unfinished { path: unfinished });
     }
-    let summary = write_directory(&unfinished, source, progress).and_then(|summary| {
-        let rename_error = |source| MakeError::Rename { path: path.to_owned(), source };
-        clutter.iter().try_for_each(fs::remove_file).map_err(rename_error)?;
-        // Windows does not rename onto an empty directory.
-        let _ = fs::remove_dir(path);
-        system::rename(&unfinished, path)
-            .and_then(|()| system::sync_parent(path))
-            .map_err(rename_error)?;
-        Ok(summary)
-    });
-    if summary.is_err() {
-        // Ignore errors: the directory may not have been created.
+    create_if_absent(path)?;
+    let summary = write_directory(&unfinished, source, progress).inspect_err(|_| {
+        // Ignore errors: the folder may not have been created.
         let _ = fs::remove_dir_all(&unfinished);
-    }
-    summary
+        let _ = (!existed).then(|| fs::remove_dir(path));
+    })?;
+    let names = file_names(&unfinished)?;
+    move_files(&names, &unfinished, path)
+        .map_err(|source| MakeError::Rename { path: path.to_owned(), source })?;
+    Ok(summary)
+}
+
+/// Moves a data directory's files, and removes it. The `format` file goes last, because a node refuses to start
+/// without it.
+fn move_files(names: &[String], from: &Path, to: &Path) -> io::Result<()> {
+    let rename = |name: &str| system::rename(from.join(name), to.join(name));
+    names.iter().filter(|name| *name != FORMAT_FILE).try_for_each(|name| rename(name))?;
+    system::sync_parent(from)?;
+    rename(FORMAT_FILE)?;
+    fs::remove_dir_all(from)?;
+    system::sync_parent(from)
 }
 
 /// Creates a data directory at `path` with a new identity, and with one snapshot that holds the backup's records.

@@ -265,8 +265,9 @@ pub(crate) fn absent_members(
 }
 
 impl SwitchReport {
-    /// Adds the voters of strong mode to a successful report, and how many of them may fail.
-    pub(super) fn with_voters(mut self, shard: &Shard) -> Self {
+    /// Adds the voters of strong mode to a successful report, and how many of them may fail. The members that the switch
+    /// has `left_out` are about to lose their votes, and do not count.
+    pub(super) fn with_voters(mut self, shard: &Shard, left_out: &[NodeId]) -> Self {
         if matches!(self.outcome, "done" | "already") {
             let name = |node: &NodeId| {
                 if *node == shard.config().node {
@@ -275,7 +276,8 @@ impl SwitchReport {
                     named(name_in(shard, *node).unwrap_or_default(), *node)
                 }
             };
-            self.voters = shard.ledger().voter_set.values().map(name).collect();
+            let stays = |node: &&NodeId| self.outcome == "already" || !left_out.contains(node);
+            self.voters = shard.ledger().voter_set.values().filter(stays).map(name).collect();
             self.text += &format!(". Voters now: {}", self.voters.join(", "));
         }
         if !self.voters.is_empty() {

@@ -58,7 +58,9 @@ impl Procedures for SingleShard {
             let outcome = self.replicas.home.switch(order).await;
             let report = SwitchReport::of(&self.members, order.to, outcome);
             match order.to {
-                Mode::Strong => report.with_voters(self.replicas.home.lock().shard()),
+                Mode::Strong => {
+                    report.with_voters(self.replicas.home.lock().shard(), &order.without)
+                }
                 Mode::Eventual => report,
             }
         })

@@ -113,7 +113,7 @@ impl InputHandler<'_> {
             // The generation begins in an eventual epoch, and the odd epoch after it is strong.
             let next_strong_epoch = Epoch(generation.epoch.0 | 1);
             self.with_control(|_, cx| cx.fence(next_strong_epoch, &recovery.survivors));
-            self.enter_epoch();
+            self.enter_epoch(&[]);
         }
         self.announce_hard_state();
         self.output.append.end_unit();

@@ -158,7 +158,7 @@ impl InputHandler<'_> {
             // The switch back to eventual mode.
             Entry::Relax { epoch } => {
                 if self.applier().apply_relax(epoch) {
-                    self.enter_epoch();
+                    self.enter_epoch(&[]);
                     // This voter may have proposed entries that are still undecided. They belong to the epoch that has
                     // just ended, so no voter will execute their calls. Their clients must not wait for the decision,
                     // because this voter may be removed before it sees it. So apply the entries here and now: the
@@ -194,7 +194,7 @@ impl InputHandler<'_> {
         if base_status != BaseStatus::Present {
             self.log.stop_following(self.state, self.hard_state, self.output);
         }
-        self.enter_epoch();
+        self.enter_epoch(&left_out);
         // `enter_epoch` has looked for writes beyond the base. If they can merge through the log, it has set
         // `has_late_writes`. If they cannot, it has set `hard_state.left_out` and requested a resync. That flag means
         // "must resync", unlike the local `left_out`, which lists the members that the switch left out.
@@ -292,14 +292,14 @@ impl InputHandler<'_> {
 
     /// Enters the epoch that the ledger names: checks for late writes, ends any switch, drops the gossip exchanges of
     /// the old epoch, tells all peers and releases held requests.
-    pub(super) fn enter_epoch(&mut self) {
+    pub(super) fn enter_epoch(&mut self, left_out: &[(NodeId, u64)]) {
         late::detect_late_writes(self.state, self.hard_state);
         self.control.late.begin_catch_up(self.state, self.hard_state);
         if self.hard_state.has_late_writes {
             self.gossip.stop_sending();
         }
         self.log.enter_epoch(self.state, self.hard_state, self.output);
-        self.with_control(|control, cx| control.switch.on_new_epoch(cx));
+        self.with_control(|control, cx| control.switch.on_new_epoch(cx, left_out));
         self.with_control(|_, cx| late::resync_if_needed(cx));
         self.gossip.drop_exchanges();
         self.gossip.give_up_repair();

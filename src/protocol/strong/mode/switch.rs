@@ -433,8 +433,8 @@ impl Switch {
     }
 
     /// Ends the switch in progress and answers its requests, because a new epoch has begun. In strong mode, also logs
-    /// who votes.
-    pub(crate) fn on_new_epoch(&mut self, cx: &mut Context<'_>) {
+    /// who votes, apart from the members that the switch has `left_out`.
+    pub(crate) fn on_new_epoch(&mut self, cx: &mut Context<'_>, left_out: &[(NodeId, u64)]) {
         let blockers = self
             .running_switch
             .take()
@@ -444,6 +444,7 @@ impl Switch {
         self.finish_requests(cx, &blockers);
         if cx.hard_state.is_strong_mode() {
             let voters = cx.hard_state.ledger.voter_set.values();
+            let voters = voters.filter(|voter| left_out.iter().all(|(node, _)| node != *voter));
             let names: Vec<_> = voters.map(|node| cx.roster.label(*node)).collect();
             let tolerance = fault_tolerance(names.len());
             cx.state.notify(Notice::Info(format!("voters: {}; {tolerance}", names.join(", "))));
