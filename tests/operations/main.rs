@@ -30,6 +30,7 @@ mod metrics;
 mod operator;
 mod promises;
 mod recover;
+mod salvage;
 mod shards;
 mod stalls;
 mod stopping;

@@ -50,7 +50,7 @@ pub(crate) enum Wait {
     StrongStart,
     #[error("the writes that it is fetching from its peers")]
     CatchUp,
-    #[error("its first peer, because it is empty and its cluster may have data")]
+    #[error("its first peer, because it is empty or salvaged and its cluster may have data")]
     FirstPeer,
 }
 

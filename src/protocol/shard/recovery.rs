@@ -425,6 +425,7 @@ impl Recovery {
         self.store.clear_displaced();
         self.record_own_writes(&config);
         self.repair_hard_state(&mut append);
+        let epoch_if_alone = self.choose_epoch();
         let Self { store, vector, lamport, horizon, is_damaged, mut hard_state, .. } = self;
         let recovered = Recovered { vector, horizon, lamport, is_damaged, reservation };
         let mut state = Replicated::recovered(config, store, recovered);
@@ -440,7 +441,10 @@ impl Recovery {
         let due_resync = (was_resyncing || hard_state.left_out)
             .then(|| ResyncState::at_start(was_resyncing, is_partial));
         let log = (self.last_log_record_number, self.log_records);
-        let strong = Strong::new(&mut state, hard_state, log, self.orphans);
+        let mut strong = Strong::new(&mut state, hard_state, log, self.orphans);
+        if let Some(epoch) = epoch_if_alone {
+            strong.forget_mode(epoch);
+        }
         let (mut shard, mut output) =
             (Shard::recovered(state, due_resync, strong), Output::default());
         output.append = append;
@@ -480,8 +484,7 @@ impl Recovery {
         }
     }
 
-    /// Gives up this node's voter id if log records are missing. Also chooses the epoch, if the cluster has never had
-    /// voters.
+    /// Gives up this node's voter id if log records are missing.
     fn repair_hard_state(&mut self, append: &mut Append) {
         let hard_state = &mut self.hard_state;
         if self.lacks_log_records && hard_state.has_voter_id() {
@@ -496,12 +499,21 @@ impl Recovery {
             append.consensus_records(self.last_log_record_number, replaces_earlier_records, &[]);
             append.hard_state(hard_state);
         }
-        if !hard_state.has_initial_config() {
-            // A cluster without voters has never switched modes, but data restored from another cluster may have stamps
-            // of later epochs. New writes must win over those, so begin at the first eventual (even) epoch that is not
-            // below them.
-            hard_state.raise_epoch(Epoch(self.epoch.0.next_multiple_of(2)));
+    }
+
+    /// Chooses the epoch of a replica that knows of no voters. Its data may be restored from a cluster that had switched
+    /// modes. New writes must win over that data, so it begins at the first eventual (even) epoch that is not below it.
+    ///
+    /// A damaged replica may only have forgotten its voters. If its latest cell is strong, that epoch is therefore not
+    /// begun, but returned for `strong::mode::forgotten`.
+    fn choose_epoch(&mut self) -> Option<Epoch> {
+        if self.hard_state.has_initial_config() {
+            return None;
         }
+        let next = Epoch(self.epoch.0.next_multiple_of(2));
+        let must_wait = self.is_damaged && self.epoch.is_strong();
+        self.hard_state.raise_epoch(if must_wait { Epoch(self.epoch.0 - 1) } else { next });
+        (self.hard_state.ledger.epoch < next).then_some(next)
     }
 }
 

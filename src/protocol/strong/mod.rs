@@ -66,6 +66,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::stamp::Epoch;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::control::Control;
 use crate::protocol::strong::orphans::Orphans;
@@ -134,6 +135,11 @@ impl Strong {
             orphans,
             control,
         }
+    }
+
+    /// Marks a replica that has lost the record of its mode; see `mode::forgotten`.
+    pub(crate) fn forget_mode(&mut self, epoch_if_alone: Epoch) {
+        self.control.switch.forget_mode(epoch_if_alone);
     }
 
     /// The outcomes that the shard's caller has yet to take.

@@ -11,6 +11,7 @@
 
 mod first_peer;
 mod flag;
+mod forgotten;
 mod requests;
 mod start;
 mod switch;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use super::context::View;
 use crate::protocol::lifecycle::startup::Referral;
 use crate::protocol::model::config::Config;
+use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use requests::SwitchRequests;
 use start::FlagSwitch;
@@ -44,6 +46,8 @@ pub(crate) struct Switch {
     knowledge: ModeKnowledge,
     /// The node's referral, for as long as it waits for its first peer.
     pending_referral: Option<Referral>,
+    /// Set in a replica that has lost the record of its mode; see `forgotten`.
+    epoch_if_alone: Option<Epoch>,
 }
 
 /// Whether a node that has just started knows the mode. The cluster may have switched to strong mode while the node was
@@ -105,6 +109,7 @@ impl Switch {
             || self.drain_progress.is_draining()
             || is_flag_pending(view)
             || self.awaits_strong(view)
+            || self.has_forgotten_mode(view)
     }
 }
 
@@ -113,7 +118,7 @@ mod tests {
     use super::*;
     use crate::protocol::command::operation::Mode;
     use crate::protocol::model::id::NodeId;
-    use crate::protocol::model::stamp::{Epoch, Lamport};
+    use crate::protocol::model::stamp::Lamport;
     use crate::protocol::model::version::VersionVector;
     use crate::protocol::strong::context::FollowUp;
     use crate::protocol::strong::context::fixture::{OWN, Parts};

@@ -33,7 +33,8 @@ impl Switch {
             && view.roster.members().all(|(node, _)| node == own)
             && !view.hard_state.has_group()
             && !self.flag_switch.is_declined;
-        self.pending_referral = view.launch().and_then(|it| it.referral).filter(|_| is_blank);
+        let must_wait = is_blank || self.has_forgotten_mode(view);
+        self.pending_referral = view.launch().and_then(|it| it.referral).filter(|_| must_wait);
     }
 
     /// Ends the wait, because a peer has sent a handshake.

@@ -157,3 +157,64 @@ fn a_node_with_data_or_members_or_no_referral_serves_alone() {
         cluster.write(0, "k", "v");
     }
 }
+
+/// Stops a node, and starts it without the older records of its journal, as after the loss of a snapshot.
+fn salvage(cluster: &mut Cluster, node: usize, lost_tenths: usize) {
+    cluster.stop(node);
+    let lost = cluster.disks[node].len() * lost_tenths / 10;
+    cluster.disks[node].drain(..lost);
+    cluster.start_damaged(node);
+}
+
+fn strong_cluster(nodes: usize, referral: Option<Referral>, flag: Option<Mode>) -> Cluster {
+    let mut cluster = machines(nodes);
+    (0..nodes).for_each(|node| launch(&mut cluster, node, referral, flag));
+    cluster.advance(Duration::from_secs(3));
+    cluster.switch(0, Mode::Strong);
+    (0..40).for_each(|number| cluster.write(number % nodes, &format!("k{number}"), "old"));
+    cluster.converge();
+    cluster
+}
+
+/// The voter gets all keys and votes again. With a referral it waits for its peers however long they are away.
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn a_voter_that_has_lost_its_older_records_becomes_whole() {
+    for (referral, flag) in [(None, None), (Some(Referral::Peer), Some(Mode::Strong))] {
+        for (node, lost_tenths) in (0..3).flat_map(|node| [2, 5, 9].map(|it| (node, it))) {
+            let mut cluster = strong_cluster(3, referral, flag);
+            let others = [1, 2].map(|it| (node + it) % 3);
+            others.into_iter().for_each(|other| cluster.disconnect(node, other));
+            salvage(&mut cluster, node, lost_tenths);
+            cluster.advance(if referral.is_some() { LONG_TIME } else { 3 * HESITATION });
+            if lost_tenths > 2 {
+                assert_ne!(cluster.shard(node).service(), ServiceState::Local);
+            }
+            others.into_iter().for_each(|other| cluster.connect(node, other));
+            cluster.converge_after(Duration::from_secs(10));
+            cluster.stop(others[0]);
+            cluster.write(node, "k39", "new");
+            assert_eq!(cluster.read(node, "k0").as_deref(), Some("old"));
+        }
+    }
+}
+
+/// Its new writes must beat the strong ones, also after a restart.
+#[test]
+fn a_salvaged_node_goes_on_alone_without_a_referral_or_on_request() {
+    for referral in [None, Some(Referral::Peer)] {
+        let mut cluster = strong_cluster(1, None, None);
+        cluster.launches.get_mut(&0).unwrap().referral = referral;
+        salvage(&mut cluster, 0, 5);
+        cluster.advance(Duration::from_secs(10));
+        if referral.is_some() {
+            assert_keeps_waiting(&mut cluster, 0);
+            cluster.switch(0, Mode::Eventual);
+        }
+        for value in ["new", "newer"] {
+            cluster.write(0, "k39", value);
+            assert_eq!(cluster.read(0, "k39").as_deref(), Some(value));
+            cluster.restart(0);
+        }
+    }
+}
