@@ -42,3 +42,14 @@ pub(super) fn claim(path: &Path, bytes: i64) -> io::Result<()> {
         _ => Ok(()),
     }
 }
+
+/// Fails as shortening a file does on btrfs, which needs some of the quota for that.
+pub(super) fn truncate(path: &Path) -> io::Result<()> {
+    let is_used_up = |disk: &Disk| used_bytes(path) + (64 << 10) > disk.quota;
+    let disk = DISKS.lock().get(path).copied();
+    if disk.as_ref().is_some_and(is_used_up) {
+        Err(io::ErrorKind::QuotaExceeded.into())
+    } else {
+        Ok(())
+    }
+}

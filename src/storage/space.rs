@@ -240,6 +240,16 @@ impl Space {
             return;
         }
         let (mut length, step) = (lengths.spare, bytes / PROBE_STEPS);
+        // At a known quota, first ask for a little more than it in one call. Growing in steps would use it up, and fail
+        // the journal's writes meanwhile.
+        if self.has_quota() {
+            let beyond = lengths.spare + (known - lengths.all).max(0) + step / 8;
+            let is_raised = self.resize_spare(beyond).is_ok();
+            let _ = self.resize_spare(lengths.spare);
+            if !is_raised {
+                return;
+            }
+        }
         let mut grow = |step| {
             (0..PROBE_STEPS)
                 .try_for_each(|_| self.resize_spare(length + step).map(|()| length += step))
@@ -411,7 +421,20 @@ impl Space {
         let file = system::open_private(OpenOptions::new().write(true).create(true), &path)?;
         let growth = bytes - file.metadata()?.len() as i64;
         if growth <= 0 {
-            return file.set_len(bytes as u64);
+            let shorten = || {
+                #[cfg(test)]
+                super::modelled_disk::truncate(&self.path)?;
+                file.set_len(bytes as u64)
+            };
+            return match shorten() {
+                // At a quota that is used up, btrfs can remove a file, but not shorten it.
+                Err(error) if is_out_of_space(error.kind()) && growth < 0 => {
+                    drop(file);
+                    fs::remove_file(&path)?;
+                    self.resize_spare(bytes)
+                }
+                result => result,
+            };
         }
         #[cfg(test)]
         super::modelled_disk::claim(&self.path, growth)?;
