@@ -475,6 +475,8 @@ impl Reader<'_> {
         }
         let mut file = Vec::new();
         let (mut next_expected, mut required) = (None, required_by_blob);
+        // The previous segment, if it has no end marker and no snapshot has replaced it.
+        let mut unmarked_segment: Option<PathBuf> = None;
         let record_missing = |skipped: &mut Vec<Skipped>, number| {
             record_skipped(
                 skipped,
@@ -497,7 +499,21 @@ impl Reader<'_> {
                 record_skipped(&mut self.plan.report.skipped, &segment, 0, error.to_string());
                 continue;
             }
+            // A crash leaves no records behind an unmarked end, except after a gap. An old copy of that segment does.
+            let header = FileHeader::decode(&file, FileKind::Segment, self.directory.id(), number);
+            if let Some(previous) = unmarked_segment.take()
+                && header.is_ok_and(|header| !header.after_gap)
+                && !is_zero(file.get(FILE_HEADER_BYTES..).unwrap_or_default())
+            {
+                let what = "its last records are missing, as in an old copy".to_owned();
+                record_skipped(&mut self.plan.report.skipped, &previous, 0, what);
+            }
+            let skipped_count = self.plan.report.skipped.len();
             let end_marker = self.salvage_segment(&segment, &file, number);
+            let is_reported = self.plan.report.skipped.len() > skipped_count;
+            if end_marker.is_none() && !is_reported && number >= first_expected {
+                unmarked_segment = Some(segment);
+            }
             self.report_progress(file.len() as u64);
             // If the last segment's end marker says that another follows, that one is missing too. Report it unless
             // `salvage_required_segment` has.

@@ -417,6 +417,10 @@ impl Space {
     }
 
     fn resize_spare(&self, bytes: i64) -> io::Result<()> {
+        // The system would end the process with a signal.
+        if system::file_bytes_max().is_some_and(|limit| bytes as u64 > limit) {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
         let path = self.path.join(SPARE_FILE);
         let file = system::open_private(OpenOptions::new().write(true).create(true), &path)?;
         let growth = bytes - file.metadata()?.len() as i64;

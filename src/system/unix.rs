@@ -235,6 +235,11 @@ pub(crate) fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
+/// How long this process may make a file, if there is a limit.
+pub(crate) fn file_bytes_max() -> Option<u64> {
+    getrlimit(Resource::Fsize).current
+}
+
 /// Reads a clock that runs while the machine sleeps, and that setting the date does not move. Its start is arbitrary.
 pub(super) fn continuous_time() -> Duration {
     #[cfg(target_os = "linux")]

@@ -269,6 +269,11 @@ pub(crate) fn open_files_max() -> Option<u64> {
 /// Does nothing, as there is no limit to raise.
 pub(crate) fn raise_open_files_max() {}
 
+/// Windows does not limit the length of a process's files.
+pub(crate) fn file_bytes_max() -> Option<u64> {
+    None
+}
+
 /// Returns 0 for every file. The standard library has no stable file id on Windows, so a file counts as the same while
 /// its path exists.
 pub(crate) fn file_id(_file: &std::fs::Metadata) -> u64 {

@@ -414,6 +414,15 @@ fn an_orderly_end_loses_nothing() {
     assert_eq!(node.ask(&["GET", "k"]), Reply::Bulk("v".into()));
 }
 
+/// Every file that the node needs fits the limit. Only its probe for a quota would not.
+#[test]
+fn a_limit_on_file_sizes_does_not_end_a_node() {
+    let through = ["prlimit", "--fsize=16000000"].map(str::to_owned).into();
+    let node = NodeProcess::launch(Launch { through, ..Launch::on_loopback("limited", &[], &[]) });
+    fleet::pipeline(&node, (0..400).map(|it| format!("SET k{} {}", it % 20, "x".repeat(50_000))));
+    assert_eq!(node.ask(&["DBSIZE"]), Reply::Integer(20));
+}
+
 /// In memory only: gone with the process, and filled by the others.
 #[test]
 fn none_keeps_nothing_but_the_others_do() {

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::common::fleet::{Fleet, assert_loaded, await_voters, command, load, pipeline};
-use crate::common::{eventually, seed};
+use crate::common::{NodeProcess, eventually, seed};
 use crate::harness::Setup;
 
 const KEYS_PER_STEP: usize = 20;
@@ -100,6 +100,27 @@ fn a_damaged_member_becomes_whole(setup: Setup) {
 }
 
 everywhere!(a_damaged_member_becomes_whole);
+
+/// The copy was taken while the node ran, so its segment lacks the later records and the end marker.
+#[test]
+fn writes_that_an_old_copy_has_overwritten_are_reported() {
+    let mut node = NodeProcess::start("alone", &[]);
+    let segment = node.folder().join("quorumor-data/segment-000000000001");
+    load(&node, 0..100);
+    let copy = fs::read(&segment).unwrap();
+    load(&node, 100..200);
+    node.end();
+    node.start_again(&[]);
+    load(&node, 200..300);
+    node.end();
+    fs::write(&segment, copy).unwrap();
+    assert!(node.start_in_vain().1.contains("--salvage"));
+    node.start_again(&["--salvage"]);
+    eventually("a warning", || node.output().contains("last records are missing").then_some(()));
+    assert_loaded(&node, 200..300);
+    let backup = command(&node, &["backup", node.folder().join("backup").to_str().unwrap()]);
+    assert_eq!(backup.status.code(), Some(5), "{}", backup.stderr);
+}
 
 #[test]
 #[ignore = "takes minutes"]
