@@ -17,7 +17,7 @@ use super::client::{FetchError, HttpAddress, HttpArgs, send_request};
 use super::compare::is_dash;
 use super::exit::{json_text, print};
 use super::key_count::KeyCount;
-use super::output_file::{OutputFile, Readers};
+use super::output_file::{OutputFile, Readers, is_descriptor};
 use super::settings::parse;
 use crate::server::admin::backup;
 use crate::storage::{BackupError, BackupPart, BackupReader, BackupSummary};
@@ -144,7 +144,7 @@ pub async fn run(mut args: BackupArgs) -> Exit {
     } else {
         format!("backed up {keys}, {bytes} bytes, into {shown_path}\n")
     };
-    let printed = if is_dash(path) {
+    let printed = if is_dash(path) || is_descriptor(path) {
         eprint!("{text}");
         Exit::Ok
     } else {
@@ -176,6 +176,8 @@ async fn download(args: &BackupArgs) -> Result<Downloaded, BackupFailure> {
     let mut file = file.transpose().map_err(failed)?;
     // Catch signals only to remove a temporary file. A write to a pipe can block, and they must then end the process.
     let caught = file.as_ref().filter(|it| it.has_temporary());
+    // A hang-up is ignored, as under `nohup`, so the backup is finished.
+    let _hang_ups = caught.map(|_| Signals::new([Signal::Hup]));
     let signals = caught.map(|_| Signals::new([Signal::Int, Signal::Term]));
     let mut signals = signals.transpose().map_err(failed)?;
     let bar = bytes_bar(None);

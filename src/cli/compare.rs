@@ -397,7 +397,9 @@ fn check_outputs(options: &Options) -> Result<(), String> {
     let (args, mut created_files) = (&options.args, Vec::new());
     let export = options.more.export.as_deref();
     export.map_or(Ok(()), std::fs::create_dir_all).map_err(export_failed)?;
-    let mut files = options.outputs().filter(|path| !is_dash(path));
+    // Opening a pipe now would end its reader's input.
+    let is_stream = |path: &Path| is_dash(path) || output_file::is_direct(path) && !path.is_dir();
+    let mut files = options.outputs().filter(|path| !is_stream(path));
     let writable = files.try_for_each(|path| {
         let is_new = path.symlink_metadata().is_err();
         created_files.extend(is_new.then_some(path));

@@ -1,7 +1,8 @@
 //! Writes the files that a user names on the command line.
 //!
 //! A file appears whole or not at all: it is written beside its destination, synced, and then renamed. A symbolic link
-//! stays, and its target is replaced. A pipe or a device cannot be replaced, so it is written directly.
+//! stays, and its target is replaced. A pipe, a device or an open descriptor, such as `/dev/stdout`, cannot be replaced,
+//! so it is written directly.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -21,7 +22,7 @@ pub(super) enum Readers {
 pub(super) struct OutputFile {
     file: File,
     destination: PathBuf,
-    /// `None` for a pipe or a device.
+    /// `None` if the destination is written directly.
     temporary: Option<PathBuf>,
 }
 
@@ -31,8 +32,8 @@ impl OutputFile {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             found => Some(found?),
         };
-        if existing.as_ref().is_some_and(|it| !it.is_file()) {
-            let file = File::options().write(true).open(path)?;
+        if is_direct(path) {
+            let file = File::options().append(true).open(path)?;
             return Ok(Self { file, destination: path.to_owned(), temporary: None });
         }
         let destination = follow_links(path);
@@ -106,17 +107,28 @@ pub(super) fn write(
     file.finish()
 }
 
-/// Removes the file that [`write()`] has made. A symbolic link, a pipe or a device stays.
+/// Removes the file that [`write()`] has made. A symbolic link stays, and so does whatever is written directly.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
-    if path.is_file() { fs::remove_file(follow_links(path)) } else { Ok(()) }
+    if path.is_file() && !is_direct(path) { fs::remove_file(follow_links(path)) } else { Ok(()) }
 }
 
-/// Returns the path at the end of a chain of symbolic links, which need not exist. The chain must have no loop.
+/// Whether a path names something that exists and cannot be replaced.
+pub(super) fn is_direct(path: &Path) -> bool {
+    path.exists() && (!path.is_file() || is_descriptor(path))
+}
+
+/// Whether an existing path leads to one of a process's open descriptors.
+pub(super) fn is_descriptor(path: &Path) -> bool {
+    path.exists() && links(path).any(|it| it.starts_with("/proc") || it.starts_with("/dev/fd"))
+}
+
+/// Returns the path at the end of a chain of symbolic links, which need not exist.
 fn follow_links(path: &Path) -> PathBuf {
-    let mut path = path.to_owned();
-    while let Ok(target) = fs::read_link(&path) {
-        path.pop();
-        path.push(target);
-    }
-    path
+    links(path).last().unwrap_or_default()
+}
+
+/// Returns `path`, and each target in its chain of symbolic links. The chain must have no loop.
+fn links(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let next = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
+    std::iter::successors(Some(path.to_owned()), next)
 }

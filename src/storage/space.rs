@@ -244,9 +244,9 @@ impl Space {
         // the journal's writes meanwhile.
         if self.has_quota() {
             let beyond = lengths.spare + (known - lengths.all).max(0) + step / 8;
-            let is_raised = self.resize_spare(beyond).is_ok();
+            let grown = self.resize_spare(beyond);
             let _ = self.resize_spare(lengths.spare);
-            if !is_raised {
+            if grown.is_err_and(|error| is_out_of_space(error.kind())) {
                 return;
             }
         }

@@ -66,6 +66,25 @@ fn a_backup_goes_into_a_pipe() {
     succeed(&mut command(folder.path(), "restore copy --data new"));
 }
 
+#[test]
+fn a_report_goes_into_a_pipe_or_behind_earlier_output() {
+    let folder = tempfile::tempdir().unwrap();
+    let (pipe, log) = (folder.path().join("pipe"), folder.path().join("log"));
+    succeed(Command::new("mkfifo").arg(&pipe));
+    let reader = std::thread::spawn(move || fs::read_to_string(pipe).unwrap());
+    fs::write(&log, "earlier\n").unwrap();
+    let line = "compare --simulate --quick --nodes 2 --json pipe --csv /dev/stdout";
+    let output = fs::File::options().append(true).open(&log).unwrap();
+    let mut compare = command(folder.path(), line).stdout(output).spawn().unwrap();
+    let json = reader.join().unwrap();
+    if json.is_empty() {
+        compare.kill().unwrap();
+    }
+    assert!(compare.wait().unwrap().success() && json.contains("verdict"));
+    let log = fs::read_to_string(log).unwrap();
+    assert!(log.starts_with("earlier\n") && log.contains("consistency,"), "{log}");
+}
+
 /// The mock sends the head of a response, and no body.
 #[test]
 fn an_interrupted_backup_leaves_only_the_old_file() {
@@ -95,7 +114,7 @@ fn a_directory_is_restored_wherever_a_node_can_start() {
     let folder = folder.path();
     node.ask(&["SET", "k", "v"]);
     succeed(&mut command(folder, &format!("backup --http {} file", node.http)));
-    for name in ["volume/lost+found", "target", "dot", "stopped/restoring"] {
+    for name in ["volume/lost+found", "target", "dot", "stopped/quorumor.restoring"] {
         fs::create_dir_all(folder.join(name)).unwrap();
     }
     symlink("target", folder.join("link")).unwrap();

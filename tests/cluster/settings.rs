@@ -16,6 +16,7 @@ fn a_setting_that_would_be_misread_is_refused() {
         ("peer", "127.0.10:7400", "four numbers"),
         ("resp", "0x7f.0.0.1:0", "four numbers"),
         ("data", "$HOME/store", "not expanded"),
+        ("data", "store-$USER", "not expanded"),
         ("data", "${HOME}/store", "not expanded"),
         ("secret-file", "%APPDATA%/secret", "not expanded"),
         ("data", r"quorumor\temp\new", "single quotes"),
@@ -62,6 +63,6 @@ fn a_password_below_empty_lines_works_and_a_reload_names_what_it_does_not_apply(
     fs::write(&config, format!("{first}max-memory = '1GB'")).unwrap();
     fs::write(&password, "another").unwrap();
     reload("a restart applies them: max-clients, max-memory, requirepass-file\n");
-    fs::write(&config, "fanout =").unwrap();
+    fs::write(&config, "fanout = 'many'").unwrap();
     reload("the next start will fail");
 }

@@ -51,7 +51,8 @@ impl Sources {
 
 fn read_table(path: &Path) -> Result<toml::Table, String> {
     let text = text::read(path, SMALL_FILE_BYTES_MAX).map_err(|error| error.to_string())?;
-    toml::from_str(&text).map_err(|error: toml::de::Error| error.message().to_owned())
+    let table = toml::from_str::<Settings>(&text).and_then(|_| toml::from_str(&text));
+    table.map_err(|error| error.message().to_owned())
 }
 
 fn hash(path: &Path) -> Option<blake3::Hash> {

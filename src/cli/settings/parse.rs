@@ -89,11 +89,11 @@ pub(in crate::cli) fn path() -> impl TypedValueParser<Value = PathBuf> {
 /// Expands `~`. Refuses a variable that no shell has expanded, unless a file has that very name.
 pub(super) fn typed_path(path: PathBuf) -> Result<PathBuf, String> {
     let path = expand_home(path);
-    let is_variable = |name: &str| match name.as_bytes() {
-        [b'$', first, ..] | [b'%', first, .., b'%'] => {
-            first.is_ascii_alphabetic() || *first == b'{'
-        }
-        _ => false,
+    let is_variable = |name: &str| {
+        let begins_name =
+            |rest: &str| rest.starts_with(|it: char| it.is_ascii_uppercase() || it == '{');
+        name.split('$').skip(1).any(begins_name)
+            || name.strip_prefix('%').is_some_and(|rest| begins_name(rest) && rest.ends_with('%'))
     };
     let missing = path.ancestors().take_while(|it| !it.exists());
     let variable = missing.filter_map(|it| it.file_name()?.to_str()).find(|it| is_variable(it));

@@ -49,8 +49,8 @@ pub(super) fn check_first_peer(shard: &Shard) -> Option<Finding> {
     const INVITED: &str = "this node has joined a cluster, but has reached none of its members";
     let (description, advice) = match shard.pending_referral()? {
         _ if shard.state().integrity().is_damaged() => (
-            "this node was salvaged, and has reached none of its peers",
-            "Start a peer. If the cluster is gone, `quorumor mode eventual` goes on with the salvaged data",
+            "this node has lost the record of its voters, and has reached no member that knows them",
+            "Start another member. If there is none, `quorumor mode eventual` goes on with the salvaged data",
         ),
         Referral::Peer if shard.awaits_strong() => return None,
         Referral::Peer => (

@@ -141,6 +141,10 @@ impl Shard {
             return;
         }
         self.run_strong(now, StrongInput::PeerLedger(from, &handshake), output);
+        if self.strong.switch().has_forgotten_mode(self.view()) {
+            // The peer is no member of this replica's cluster, so its copy would repair nothing.
+            return;
+        }
         if handshake.filling {
             // The peer is about to join a full copy, which may change its cells. So forget that they differed from
             // ours.

@@ -505,7 +505,7 @@ impl Recovery {
     /// modes. New writes must win over that data, so it begins at the first eventual (even) epoch that is not below it.
     ///
     /// A damaged replica may only have forgotten its voters. If its latest cell is strong, that epoch is therefore not
-    /// begun, but returned for `strong::mode::forgotten`.
+    /// begun, but returned for `strong::mode::first_peer`.
     fn choose_epoch(&mut self) -> Option<Epoch> {
         if self.hard_state.has_initial_config() {
             return None;

@@ -137,7 +137,7 @@ impl Strong {
         }
     }
 
-    /// Marks a replica that has lost the record of its mode; see `mode::forgotten`.
+    /// Marks a replica that has lost the record of its mode; see `mode::first_peer`.
     pub(crate) fn forget_mode(&mut self, epoch_if_alone: Epoch) {
         self.control.switch.forget_mode(epoch_if_alone);
     }

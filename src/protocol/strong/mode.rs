@@ -11,7 +11,6 @@
 
 mod first_peer;
 mod flag;
-mod forgotten;
 mod requests;
 mod start;
 mod switch;
@@ -46,7 +45,7 @@ pub(crate) struct Switch {
     knowledge: ModeKnowledge,
     /// The node's referral, for as long as it waits for its first peer.
     pending_referral: Option<Referral>,
-    /// Set in a replica that has lost the record of its mode; see `forgotten`.
+    /// Set in a replica that has lost the record of its mode; see `first_peer`.
     epoch_if_alone: Option<Epoch>,
 }
 
@@ -109,7 +108,6 @@ impl Switch {
             || self.drain_progress.is_draining()
             || is_flag_pending(view)
             || self.awaits_strong(view)
-            || self.has_forgotten_mode(view)
     }
 }
 

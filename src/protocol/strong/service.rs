@@ -94,13 +94,12 @@ fn in_eventual_mode(view: View<'_>, switch: &Switch) -> ServiceState {
     // write.
     if !hard_state.ledger.has_last_strong_data(state.vector()) || state.store().is_flushing() {
         ServiceState::Wait(Wait::StrongWrites)
-    } else if switch.has_forgotten_mode(view)
-        || state.integrity().is_damaged()
-            && hard_state.initial_config.is_some()
-            && !log.follows(hard_state)
+    } else if state.integrity().is_damaged()
+        && hard_state.initial_config.is_some()
+        && !log.follows(hard_state)
     {
-        // This member has strong cells, or has consented to a voter group (`initial_config`), so its cluster may be in
-        // strong mode. The lost part of the journal may have recorded that, so the mode is uncertain until the repair.
+        // This member has consented to a voter group (`initial_config`), so its cluster may have switched to strong
+        // mode. The lost part of the journal may have recorded that, so the mode is uncertain until the repair.
         ServiceState::Wait(Wait::Repair)
     } else if log.is_in_past_epoch(view.gossip.peers(), hard_state) {
         // This voter is still applying old slots of the log, and a peer is in a later epoch, which may be strong.

@@ -58,7 +58,7 @@ const SLICE_BYTES: usize = 256 * 1024;
 const READ_BYTES: usize = 256 * 1024;
 
 /// The folder within a data directory in which its files are restored.
-const UNFINISHED_FOLDER: &str = "restoring";
+const UNFINISHED_FOLDER: &str = "quorumor.restoring";
 
 const LOCAL_ADVICE: &str = "`quorumor backup --local` copies only what this node holds";
 
@@ -491,9 +491,9 @@ pub enum MakeError {
         path: PathBuf,
     },
     /// An earlier attempt was interrupted.
-    #[error("{} holds a restore that was interrupted: remove its files, then try again", path.display())]
+    #[error("{} was left behind by a restore that was interrupted: remove it, then try again", path.display())]
     Unfinished {
-        /// The directory.
+        /// The temporary folder that the attempt left.
         path: PathBuf,
     },
     /// The backup cannot be read.
@@ -556,9 +556,8 @@ pub fn make_directory(
     progress: impl FnMut(u64),
 ) -> Result<Made, MakeError> {
     let (unfinished, existed) = (path.join(UNFINISHED_FOLDER), path.exists());
-    // A node can start on a directory that has its `format`, so never advise emptying one.
-    if unfinished.exists() && !path.join(FORMAT_FILE).exists() {
-        return Err(MakeError::Unfinished { path: path.to_owned() });
+    if unfinished.exists() {
+        return Err(MakeError::Unfinished { path: unfinished });
     }
     if !system::has_only_clutter(path).unwrap_or(false) {
         return Err(MakeError::Exists { path: path.to_owned() });

@@ -162,13 +162,8 @@ impl InputHandler<'_> {
 
     /// Advances the switch requests and any running switch.
     pub(super) fn poll_switch(&mut self) {
-        self.with_control(|control, cx| {
-            control.switch.go_on_alone(cx);
-            // If the cluster is to start in strong mode, request its first switch once enough members are linked.
-            if !control.switch.has_forgotten_mode(cx.view()) {
-                control.switch.request_first_switch(cx, &control.voters);
-            }
-        });
+        // If the cluster is to start in strong mode, request its first switch once enough members are linked.
+        self.with_control(|control, cx| control.switch.request_first_switch(cx, &control.voters));
         let mut still_pending = Vec::new();
         for mut request in self.control.switch.take_requests() {
             let reaches_voters = status::reaches_voters(self.view(), self.service(), self.requests);

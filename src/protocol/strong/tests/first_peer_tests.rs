@@ -176,7 +176,7 @@ fn strong_cluster(nodes: usize, referral: Option<Referral>, flag: Option<Mode>) 
     cluster
 }
 
-/// The voter gets all keys and votes again. With a referral it waits for its peers however long they are away.
+/// The voter gets all keys and votes again. It waits for the other members however long they are away.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_voter_that_has_lost_its_older_records_becomes_whole() {
@@ -186,7 +186,7 @@ fn a_voter_that_has_lost_its_older_records_becomes_whole() {
             let others = [1, 2].map(|it| (node + it) % 3);
             others.into_iter().for_each(|other| cluster.disconnect(node, other));
             salvage(&mut cluster, node, lost_tenths);
-            cluster.advance(if referral.is_some() { LONG_TIME } else { 3 * HESITATION });
+            cluster.advance(LONG_TIME);
             if lost_tenths > 2 {
                 assert_ne!(cluster.shard(node).service(), ServiceState::Local);
             }
@@ -199,18 +199,25 @@ fn a_voter_that_has_lost_its_older_records_becomes_whole() {
     }
 }
 
-/// Its new writes must beat the strong ones, also after a restart.
+/// An empty node is no member. The salvaged node's new writes must beat the strong ones, also after a restart.
 #[test]
-fn a_salvaged_node_goes_on_alone_without_a_referral_or_on_request() {
-    for referral in [None, Some(Referral::Peer)] {
-        let mut cluster = strong_cluster(1, None, None);
-        cluster.launches.get_mut(&0).unwrap().referral = referral;
+fn a_salvaged_node_goes_on_alone_only_on_request() {
+    for flag in [None, Some(Mode::Strong)] {
+        let mut cluster = machines(2);
+        launch(&mut cluster, 0, None, None);
+        cluster.advance(Duration::from_secs(3));
+        cluster.switch(0, Mode::Strong);
+        (0..40).for_each(|number| cluster.write(0, &format!("k{number}"), "old"));
+        cluster.launches.get_mut(&0).unwrap().consistency_flag = flag;
         salvage(&mut cluster, 0, 5);
-        cluster.advance(Duration::from_secs(10));
-        if referral.is_some() {
+        launch(&mut cluster, 1, Some(Referral::Peer), None);
+        for _ in 0..2 {
             assert_keeps_waiting(&mut cluster, 0);
-            cluster.switch(0, Mode::Eventual);
+            cluster.restart(0);
         }
+        assert_keeps_waiting(&mut cluster, 1);
+        cluster.stop(1);
+        cluster.switch(0, Mode::Eventual);
         for value in ["new", "newer"] {
             cluster.write(0, "k39", value);
             assert_eq!(cluster.read(0, "k39").as_deref(), Some(value));
