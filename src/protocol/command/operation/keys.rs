@@ -319,11 +319,11 @@ fn expiry_answer(cx: &Execution<'_>, key: &[u8], to_reply: impl FnOnce(u64) -> u
 }
 
 fn expire(cx: &mut Execution<'_>, key: &[u8], expiry: Ends, only: Only) -> Answer {
-    if cx.kind(key).is_none() {
-        return Answer::Integer(0);
-    }
+    // Finding the deadline takes a pass over the key's cells, so do that only for a condition.
+    let has_condition = !matches!(only, Only::Always);
+    let found = cx.read(key, |view| view.kind().map(|_| has_condition.then(|| view.deadline())?));
+    let Some(old_deadline) = found else { return Answer::Integer(0) };
     let deadline = expiry.deadline(cx);
-    let old_deadline = cx.read(key, |view| view.deadline());
     let is_allowed = match (only, old_deadline) {
         (Only::Always, _) => true,
         (Only::Absent, old) => old.is_none(),
