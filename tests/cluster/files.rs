@@ -51,11 +51,17 @@ fn a_link_stays_and_its_target_is_replaced() {
     assert_eq!(names(&elsewhere), ["a", "b", "c"]);
 }
 
+#[cfg(target_os = "linux")]
+fn make_pipe(path: &Path) {
+    rustix::fs::mkfifoat(rustix::fs::CWD, path, rustix::fs::Mode::RWXU).unwrap();
+}
+
+#[cfg(target_os = "linux")]
 #[test]
 fn a_backup_goes_into_a_pipe() {
     let (node, folder) = (NodeProcess::start("ada", &[]), tempfile::tempdir().unwrap());
     let pipe = folder.path().join("pipe");
-    succeed(Command::new("mkfifo").arg(&pipe));
+    make_pipe(&pipe);
     let reader = std::thread::spawn({
         let pipe = pipe.clone();
         move || fs::read(pipe).unwrap()
@@ -66,11 +72,12 @@ fn a_backup_goes_into_a_pipe() {
     succeed(&mut command(folder.path(), "restore copy --data new"));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn a_report_goes_into_a_pipe_or_behind_earlier_output() {
     let folder = tempfile::tempdir().unwrap();
     let (pipe, log) = (folder.path().join("pipe"), folder.path().join("log"));
-    succeed(Command::new("mkfifo").arg(&pipe));
+    make_pipe(&pipe);
     let reader = std::thread::spawn(move || fs::read_to_string(pipe).unwrap());
     fs::write(&log, "earlier\n").unwrap();
     let line = "compare --simulate --quick --nodes 2 --json pipe --csv /dev/stdout";
