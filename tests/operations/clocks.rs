@@ -39,12 +39,13 @@ fn a_wrong_clock_changes_no_key_with_a_ttl(setup: Setup) {
     eventually("the verdict to name the clock", || {
         wrong.status()["verdict"]["text"].as_str()?.contains("clock").then_some(())
     });
-    let restored = command(wrong, &["restore", backup.to_str().unwrap()]);
-    assert!(
-        !restored.status.success() && restored.stderr.contains("clocks differ"),
-        "{}",
-        restored.stderr
-    );
+    // A shard reads the clock when it wakes. Until then the hash is live there, and a restore leaves it alone.
+    let refused = eventually("the restore to be refused", || {
+        let restored = command(wrong, &["restore", backup.to_str().unwrap()]);
+        assert!(!restored.status.success() || restored.stdout.contains("restored 0 of"));
+        (!restored.status.success()).then_some(restored.stderr)
+    });
+    assert!(refused.contains("clocks differ"), "{refused}");
     assert_refused(wrong, SCRIPT_WITH_TTL);
     assert_refused(
         wrong,
