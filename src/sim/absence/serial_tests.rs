@@ -434,7 +434,7 @@ fn fields_that_a_hidden_recreation_ends_are_listed() {
 #[test]
 #[ignore = "a count that begins between another node's INCR and EXPIRE can lose that TTL"]
 fn known_fault_a_count_that_precedes_its_ttl_can_outlive_it() {
-    assert_eq!(faults_of(15_777), []);
+    assert_eq!([15_777, 19_844].map(faults_of).concat(), []);
 }
 
 /// `QUORUMOR_TEST_SEED` sets the first seed, and `QUORUMOR_TEST_SEEDS` their number.
