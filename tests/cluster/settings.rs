@@ -16,6 +16,8 @@ fn a_setting_that_would_be_misread_is_refused() {
         ("peer", "127.0.10:7400", "four numbers"),
         ("resp", "0x7f.0.0.1:0", "four numbers"),
         ("data", "$HOME/store", "not expanded"),
+        ("data", "$home/store", "not expanded"),
+        ("data", "%appdata%/store", "not expanded"),
         ("data", "store-$USER", "not expanded"),
         ("data", "${HOME}/store", "not expanded"),
         ("secret-file", "%APPDATA%/secret", "not expanded"),
@@ -57,12 +59,15 @@ fn a_password_below_empty_lines_works_and_a_reload_names_what_it_does_not_apply(
     assert_eq!(node.ask(&["AUTH", " two words"]), crate::common::Reply::Simple("OK".into()));
 
     let reload = |said: &str| {
+        let printed = node.output().len();
         node.signal(rustix::process::Signal::HUP);
-        eventually(said, || node.output().contains(said).then_some(()));
+        eventually(said, || node.output()[printed..].contains(said).then_some(()));
     };
     fs::write(&config, format!("{first}max-memory = '1GB'")).unwrap();
     fs::write(&password, "another").unwrap();
     reload("a restart applies them: max-clients, max-memory, requirepass-file\n");
-    fs::write(&config, "fanout = 'many'").unwrap();
-    reload("the next start will fail");
+    for invalid in ["fanout =", "fanout = 'many'"] {
+        fs::write(&config, invalid).unwrap();
+        reload("the next start will fail");
+    }
 }

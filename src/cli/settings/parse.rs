@@ -91,7 +91,7 @@ pub(super) fn typed_path(path: PathBuf) -> Result<PathBuf, String> {
     let path = expand_home(path);
     let is_variable = |name: &str| {
         let begins_name =
-            |rest: &str| rest.starts_with(|it: char| it.is_ascii_uppercase() || it == '{');
+            |rest: &str| rest.starts_with(|it: char| it.is_ascii_alphabetic() || it == '{');
         name.split('$').skip(1).any(begins_name)
             || name.strip_prefix('%').is_some_and(|rest| begins_name(rest) && rest.ends_with('%'))
     };
