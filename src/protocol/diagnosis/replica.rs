@@ -43,12 +43,12 @@ pub(super) fn check_stopped(shard: &Shard) -> Option<Finding> {
     shard.halt_reason().map(|reason| Finding::blocked(reason, None)).or_else(superseded)
 }
 
-/// Returns a finding if the node is empty and waits for its first peer. A node that may be the first of a new strong or
+/// Returns a finding if the node waits for its first peer. A node that may be the first of a new strong or
 /// partitioned cluster gets none, because the number of nodes that it needs says more.
 pub(super) fn check_first_peer(shard: &Shard) -> Option<Finding> {
     const INVITED: &str = "this node has joined a cluster, but has reached none of its members";
     let (description, advice) = match shard.pending_referral()? {
-        _ if shard.state().integrity().is_damaged() => (
+        _ if shard.has_forgotten_mode() => (
             "this node has lost the record of its voters, and has reached no member that knows them",
             "Start another member. If there is none, `quorumor mode eventual` goes on with the salvaged data",
         ),

@@ -141,7 +141,7 @@ impl Shard {
             return;
         }
         self.run_strong(now, StrongInput::PeerLedger(from, &handshake), output);
-        if self.strong.switch().has_forgotten_mode(self.view()) {
+        if self.has_forgotten_mode() {
             // The peer is no member of this replica's cluster, so its copy would repair nothing.
             return;
         }

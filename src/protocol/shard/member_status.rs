@@ -31,6 +31,11 @@ impl Shard {
         self.strong.switch().pending_referral()
     }
 
+    /// Whether this replica was salvaged without the record of its voters, and has yet to learn its mode.
+    pub(crate) fn has_forgotten_mode(&self) -> bool {
+        self.strong.switch().has_forgotten_mode(self.view())
+    }
+
     /// Whether the link to a member carries writes in both directions.
     pub(crate) fn is_open_to(&self, node: NodeId) -> bool {
         self.view().exchanges_writes_with(node)

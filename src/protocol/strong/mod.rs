@@ -65,8 +65,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::protocol::model::stamp::Dot;
-use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::control::Control;
 use crate::protocol::strong::orphans::Orphans;
