@@ -60,16 +60,17 @@ impl Setup {
 
 /// Makes a module of four tests for each rule, a `fn(Setup)` of the same name.
 macro_rules! everywhere {
-    ($($rule:ident),+ $(,)?) => {$(
+    ($($(#[$attribute:meta])* $rule:ident),+ $(,)?) => {$(
         mod $rule {
-            everywhere!(@test $rule, replicated_eventual, false, false);
-            everywhere!(@test $rule, replicated_strong, false, true);
-            everywhere!(@test $rule, partitioned_eventual, true, false);
-            everywhere!(@test $rule, partitioned_strong, true, true);
+            everywhere!(@test $(#[$attribute])* $rule, replicated_eventual, false, false);
+            everywhere!(@test $(#[$attribute])* $rule, replicated_strong, false, true);
+            everywhere!(@test $(#[$attribute])* $rule, partitioned_eventual, true, false);
+            everywhere!(@test $(#[$attribute])* $rule, partitioned_strong, true, true);
         }
     )+};
-    (@test $rule:ident, $name:ident, $is_partitioned:literal, $is_strong:literal) => {
+    (@test $(#[$attribute:meta])* $rule:ident, $name:ident, $is_partitioned:literal, $is_strong:literal) => {
         #[test]
+        $(#[$attribute])*
         fn $name() {
             super::$rule($crate::harness::Setup {
                 is_partitioned: $is_partitioned,

@@ -71,7 +71,7 @@ fn recover(setup: Setup, more: usize) {
         load(&fleet.nodes[step % 3], step * KEYS_PER_STEP..key_count);
         fleet.nodes[2].end();
         eprintln!("step {step}: {kind} is {damage:?}");
-        find(&fleet, kind).inspect(|file| damage.apply(file));
+        damage.apply(&find(&fleet, kind).expect("a start writes the file again"));
         let node = &mut fleet.nodes[2];
         let printed = node.output().len();
         node.start_unawaited();
@@ -99,7 +99,15 @@ fn a_damaged_member_becomes_whole(setup: Setup) {
     recover(setup, 0);
 }
 
-everywhere!(a_damaged_member_becomes_whole);
+fn every_damage_is_repaired(setup: Setup) {
+    recover(setup, usize::MAX);
+}
+
+everywhere!(
+    a_damaged_member_becomes_whole,
+    #[ignore = "takes minutes"]
+    every_damage_is_repaired
+);
 
 /// The copy was taken while the node ran, so its segment lacks the later records and the end marker.
 #[test]
@@ -120,28 +128,4 @@ fn writes_that_an_old_copy_has_overwritten_are_reported() {
     assert_loaded(&node, 200..300);
     let backup = command(&node, &["backup", node.folder().join("backup").to_str().unwrap()]);
     assert_eq!(backup.status.code(), Some(5), "{}", backup.stderr);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn every_damage_in_eventual_mode() {
-    recover(Setup { is_partitioned: false, is_strong: false }, usize::MAX);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn every_damage_in_strong_mode() {
-    recover(Setup { is_partitioned: false, is_strong: true }, usize::MAX);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn every_damage_with_shards() {
-    recover(Setup { is_partitioned: true, is_strong: false }, usize::MAX);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn every_damage_with_strong_shards() {
-    recover(Setup { is_partitioned: true, is_strong: true }, usize::MAX);
 }
