@@ -44,6 +44,7 @@ pub(crate) use waves::Bundle;
 mod format;
 mod timing;
 mod waves;
+mod window;
 
 /// An upper bound on an entry's overhead in a slot.
 const ENTRY_OVERHEAD_BYTES: usize = 1024;
@@ -120,8 +121,13 @@ struct UnsyncedRecords {
 /// One voter's instance of the consensus library, with its records and timers.
 pub(crate) struct Group {
     library: Replica,
-    /// The timing that suited the links when this voter started. It has fixed the library's window.
-    pub(crate) initial_timing: Timing,
+    /// What the library was started with, including its present window.
+    config: Config,
+    /// The timing that suited the links when this voter started. The window is never narrower than this one's.
+    initial_timing: Timing,
+    /// When the window last changed.
+    resized_at: Time,
+    proposals: window::Proposals,
     /// The timing that suits the links now, by which the timers are delayed.
     current_timing: Timing,
     /// The time of the last call.
@@ -204,7 +210,7 @@ impl Group {
             .collect();
         let (records_bytes, recorded_end) =
             (records.iter().map(Bytes::len).sum(), recorded_end_of(&records));
-        let library = Replica::new(config, records.clone(), Timestamp(now.as_nanos()));
+        let library = Replica::new(config.clone(), records.clone(), Timestamp(now.as_nanos()));
         let mut library = library.map_err(|error| error.to_string())?;
         let mut actions = Vec::new();
         library.poll_actions(&mut actions);
@@ -214,7 +220,10 @@ impl Group {
         let is_needed = configurations.iter().any(|(_, voters)| voters.contains(&voter));
         Ok(Self {
             library,
+            config,
             initial_timing: timing,
+            resized_at: now,
+            proposals: window::Proposals::default(),
             current_timing: timing,
             now,
             clock_lead: Duration::ZERO,
@@ -291,9 +300,9 @@ impl Group {
     pub(crate) fn propose(&mut self, now: Time, entry: Bytes) -> Result<u64, Refused> {
         let library_now = self.library_time(now);
         self.allow_for_large_proposal(entry.len());
-        let result = self.library.propose(library_now, entry).map(|id| id.0).map_err(refusal_of);
+        let result = self.library.propose(library_now, entry);
         self.collect_actions();
-        result
+        result.map(|id| self.proposals.begin(id)).map_err(refusal_of)
     }
 
     /// One past the highest slot that this voter has recorded, or knows to be decided.
@@ -340,7 +349,7 @@ impl Group {
             self.congestion.on_reply(now, slot);
         }
         if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = purpose
-            && slot >= self.decided_slot_count() + self.initial_timing.slots_accepted_ahead()
+            && slot >= self.decided_slot_count() + self.slots_accepted_ahead()
         {
             // Keep at most one large request, to bound the memory.
             self.future_requests.retain(|_, request| request.len() <= LARGE_BYTES);
@@ -353,7 +362,7 @@ impl Group {
         // The log may have advanced. Pass in the saved requests that are now in range, and drop those for decided
         // slots.
         let next_slot = self.decided_slot_count();
-        let accepted_end = next_slot + self.initial_timing.slots_accepted_ahead();
+        let accepted_end = next_slot + self.slots_accepted_ahead();
         while let Some(first) =
             self.future_requests.first_entry().filter(|entry| *entry.key() < accepted_end)
         {
@@ -370,10 +379,6 @@ impl Group {
         if self.is_pipelined() && self.current_timing.has_waves() {
             self.waves.record_slot(now, self.decided_slot_count(), slot);
         }
-    }
-
-    pub(crate) fn is_pipelined(&self) -> bool {
-        self.initial_timing.window_slots() > 1
     }
 
     /// Whether this primary's new entries must wait until its current wave of slots is decided (see `waves`).
@@ -433,15 +438,16 @@ impl Group {
         // With many undecided slots, allow time for the messages of each before they are all retried.
         let undecided_slots = u32::try_from(self.recorded_end() - self.decided_slot_count())
             .unwrap_or(u32::MAX)
-            .min(self.initial_timing.window_slots());
+            .min(self.window_slots());
         let backoff = self.retry_backoff.map(|(_, backoff)| backoff).unwrap_or_default();
         Some(
             self.postpone_deadline(due + joining_delay + backoff)
+                .max(self.voter_change_pause_until.unwrap_or_default())
                 .max(due + timing::DELAY_PER_PENDING_SLOT * undecided_slots.saturating_sub(1)),
         )
     }
 
-    /// Returns when the primary counts as silent, if a request that was sent at `requested_at` stays unanswered.
+    /// Returns when a voter counts as silent, if a request that was sent at `requested_at` stays unanswered.
     pub(crate) fn silence_deadline(&self, requested_at: Time) -> Time {
         self.postpone_deadline(requested_at + timing::PRIMARY_TIMEOUT)
     }
@@ -452,9 +458,7 @@ impl Group {
         let lag = self.current_timing.lag().max(self.congestion.lag(due));
         let after_large_proposals =
             self.large_proposal_until.clamp(due, due + timing::LARGE_PROPOSAL_DELAY_MAX);
-        (after_large_proposals + lag)
-            .max(self.paused_until)
-            .max(self.voter_change_pause_until.unwrap_or_default())
+        (after_large_proposals + lag).max(self.paused_until)
     }
 
     /// Adapts the timers to the links as they are now.
@@ -476,8 +480,7 @@ impl Group {
     /// and gives each entry a slot of its own if their timers fire one by one. This method fires them without waiting,
     /// by advancing the library's clock. That is safe, because the library's safety never depends on timing.
     pub(crate) fn pad_slots(&mut self, now: Time, entry: &Bytes) -> bool {
-        let (next_slot, window) =
-            (self.decided_slot_count(), u64::from(self.initial_timing.window_slots()));
+        let (next_slot, window) = (self.decided_slot_count(), u64::from(self.window_slots()));
         let next_configuration_start = parse_configurations(&self.core_state())
             .into_iter()
             .flatten()
@@ -536,7 +539,7 @@ impl Group {
         let library_now = self.library_time(now);
         let result = self.library.propose_reconfiguration(library_now, voters.clone(), voters);
         self.collect_actions();
-        result.map(drop).map_err(refusal_of)
+        result.map(|id| _ = self.proposals.begin(id)).map_err(refusal_of)
     }
 
     /// Whether the log since the last checkpoint has reached either limit, and has a decided slot to truncate.
@@ -592,16 +595,21 @@ impl Group {
     }
 
     /// The primary, as far as this voter knows.
+    pub(crate) fn primary(&self) -> Option<Voter> {
+        self.primary_since().map(|(primary, _)| primary)
+    }
+
+    /// The primary, and the first slot of its configuration.
     ///
     /// The library has no call for this, so it is parsed from the core state. The crate's version is pinned, so that
     /// format cannot change.
-    pub(crate) fn primary(&self) -> Option<Voter> {
+    pub(crate) fn primary_since(&self) -> Option<(Voter, u64)> {
         let configurations = parse_configurations(&self.core_state())?;
-        let (_, voters) = configurations
+        let (first_slot, voters) = configurations
             .into_iter()
             .rev()
             .find(|(first_slot, _)| *first_slot <= self.slots_delivered())?;
-        voters.first().copied()
+        Some((*voters.first()?, first_slot))
     }
 
     /// The voters of the latest configuration, which may not be in effect yet.
@@ -724,7 +732,8 @@ impl Group {
                 }
                 Action::Retired { .. } => self.is_needed = false,
                 Action::Committed { id, slot } => {
-                    outputs.push(GroupOutput::Committed { proposal: id.0, slot: slot.0 })
+                    let proposal = self.proposals.end(id);
+                    outputs.push(GroupOutput::Committed { proposal, slot: slot.0 })
                 }
                 _ => {}
             }

@@ -86,6 +86,8 @@ impl Strong {
         let ledger = &hard_state.ledger;
         // How many cells the log has written, and how many of them this member holds.
         let (written, held) = Log::cell_counts(view.state, hard_state);
+        let named_primary =
+            self.log.named_primary(hard_state).and_then(|it| hard_state.node_of(it));
         StrongStatus {
             mode: self.mode(view),
             epoch: ledger.epoch.0,
@@ -94,7 +96,7 @@ impl Strong {
             waiting_for: switch.waits_for(view, voters),
             is_awaited: switch.is_strong_start_awaited(view, voters),
             missing_to_start: switch.missing_to_start(view, voters),
-            primary: self.log.primary_node(hard_state),
+            primary: named_primary.or_else(|| self.log.primary_node(hard_state)),
             voters: self.log.voter_statuses(view.state, view.gossip.peers(), hard_state),
             voter: hard_state.voter,
             following: hard_state.following,

@@ -616,4 +616,6 @@ impl Cluster {
 #[cfg(test)]
 mod diagnosis_tests;
 #[cfg(test)]
+mod failover_tests;
+#[cfg(test)]
 mod primary_tests;

@@ -39,7 +39,7 @@ pub(super) const JOINING_VOTER_DELAY: Duration = HEDGE_MAX.saturating_mul(5);
 const LAG_ROUND_TRIPS: u32 = 4;
 
 /// From this round trip on, slots are pipelined. On a wired LAN, pipelining is no faster and takes a third more CPU.
-const PIPELINE_FROM: Duration = Duration::from_millis(2);
+pub(super) const PIPELINE_FROM: Duration = Duration::from_millis(2);
 
 /// Below this round trip, the primary of a pipelined log starts slots in *waves*: new entries wait until the previous
 /// wave's slots are decided, and then start together (see `waves`). On slower links that wait would cost too much.
@@ -51,7 +51,7 @@ const ENTRY_SPACING: Duration = Duration::from_millis(3);
 
 /// The smallest window of a pipelined log. A takeover must fill 72 slots (`log::takeover`), one window at a time, so it
 /// needs at most three windows.
-const PIPELINE_SLOTS_MIN: u32 = 32;
+pub(super) const PIPELINE_SLOTS_MIN: u32 = 32;
 
 /// The deepest pipeline that the library allows.
 const PIPELINE_SLOTS_MAX: u32 = 64;
@@ -180,11 +180,6 @@ impl Timing {
         config.max_in_flight_slots = self.window_slots();
         config.retransmit_interval = nanoseconds(RETRANSMIT_INTERVAL);
         (config.hedge_min, config.hedge_max) = (nanoseconds(HEDGE_MIN), nanoseconds(HEDGE_MAX));
-    }
-
-    /// Returns for how many slots beyond the decided ones the library accepts requests: four windows.
-    pub(super) fn slots_accepted_ahead(self) -> u64 {
-        4 * u64::from(self.window_slots())
     }
 
     /// The library's window. In a pipelined log it has room for a takeover, even if `entries_in_flight_max` is low.

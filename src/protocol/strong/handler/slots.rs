@@ -54,11 +54,13 @@ impl InputHandler<'_> {
     /// 2. Truncating the log.
     /// 3. Proposing empty entries, because a new voter set takes effect only some slots after its decision.
     /// 4. Continuing to replace the primary.
+    /// 5. At a backup, changing the number of slots that may be undecided at once (the *window*).
     fn start_more_log_work(&mut self) -> bool {
         self.log.start_wave(self.now)
             || self.log.truncate(self.state, self.gossip.peers(), self.hard_state, self.now)
             || self.with_requests(|requests, cx| requests.pad_until_reconfigured(cx))
             || self.continue_takeover()
+            || self.log.fit_window(self.gossip.peers(), self.hard_state, self.now)
     }
 
     /// If this voter is replacing a silent or failed primary, proposes more empty entries to do so. Returns whether it

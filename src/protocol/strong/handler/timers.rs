@@ -155,6 +155,7 @@ impl InputHandler<'_> {
 
         // If the primary is down or silent, propose empty entries until the library replaces it.
         self.log.take_over(self.state, self.gossip.peers(), self.hard_state, self.now);
+        self.with_control(|control, cx| control.voters.primary.skip_lost_successor(cx));
         self.with_requests(|requests, cx| requests.send_outcomes_to_peers(cx));
         self.advance_log();
         self.schedule_poll();

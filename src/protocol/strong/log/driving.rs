@@ -61,15 +61,27 @@ impl Log {
         }
     }
 
-    /// Returns how many small entries of this voter may be undecided at once, or `None` if its log is not *pipelined*,
-    /// that is, decides only one slot at a time.
+    /// Returns how many small entries of this voter may be undecided at once, or `None` if its writes are not
+    /// *pipelined*, that is, are decided only one slot at a time.
     ///
-    /// A voter chooses pipelining when it starts, if its links are slow, and cannot change that later. The depth
+    /// A voter chooses pipelining when it starts, if its links are slow, and does not change that later. The depth
     /// follows the present links. If they only seemed slow at the start, the depth is 1, so that writes still gather
     /// into batches while the one entry is undecided.
     pub(crate) fn pipeline_depth(&self, peers: &Peers, hard_state: &HardState) -> Option<usize> {
-        let is_pipelined = self.group()?.is_pipelined();
+        let is_pipelined = self.group()?.has_started_pipelined();
         is_pipelined.then(|| Self::link_timing(peers, hard_state).entries_in_flight_max() as usize)
+    }
+
+    /// Fits a backup's window to the slowest link that a takeover may need. Returns whether the window has changed.
+    pub(crate) fn fit_window(&mut self, peers: &Peers, hard_state: &HardState, now: Time) -> bool {
+        let is_backup =
+            hard_state.is_strong_mode() && !self.is_primary(hard_state) && self.follows(hard_state);
+        let Some(group) = self.role.group_mut().filter(|it| is_backup && it.may_resize_window())
+        else {
+            return false;
+        };
+        let links = hard_state.ledger.voter_set.values().filter_map(|node| peers.live(*node));
+        links.map(|link| link.round_trip).max().is_some_and(|it| group.fit_window(now, it))
     }
 
     /// A pipelined primary starts slots in groups, called *waves*, and delays the entries that backups forward during a

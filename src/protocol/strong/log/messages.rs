@@ -204,19 +204,16 @@ impl Log {
         {
             return;
         }
-        // This voter has stopped waiting for the primary, and proposes by itself. If this request goes to the primary,
-        // remember when it was sent, so that `takeover` can detect that the primary does not answer.
+        // This voter has stopped waiting for the primary, and proposes by itself. Remember when the request was sent,
+        // so that `takeover` can detect which voters do not answer.
         if let Purpose::SlowRequest(slot) = purpose
             && let Some(voting) = self.role.voting_mut()
         {
             voting.group.on_slow_request_sent(now, slot);
+            let first_undecided_slot = voting.group.decided_slot_count();
+            let request = UnansweredRequest { since: now, first_undecided_slot };
+            voting.unanswered_requests.entry(to).or_insert(request);
             if self.progress.primary == Some(to) {
-                let first_undecided_slot = voting.group.decided_slot_count();
-                voting.unanswered_request.get_or_insert(UnansweredRequest {
-                    primary: to,
-                    since: now,
-                    first_undecided_slot,
-                });
                 self.poll_later(now);
             }
         }

@@ -393,6 +393,7 @@ impl Log {
             || self.syncs.needs_sync
             || self.is_tail_aging(state.now())
             || has_progress_to_report
+            || self.has_primary_to_report(hard_state)
     }
 
     /// When the next poll is due.

@@ -23,6 +23,7 @@ use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
+use crate::protocol::strong::group::Group;
 use crate::protocol::strong::{StrongMessage, Voter};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
@@ -52,7 +53,10 @@ pub(super) struct Progress {
     followers: BTreeMap<Voter, Option<Time>>,
     /// The count of applied slots that this voter last reported, and when.
     pub(super) last_report: (u64, Option<Time>),
+    /// The library's primary. At a non-voter, the one that the voters have named.
     pub(super) primary: Option<Voter>,
+    /// The primary that this voter has last named in its reports; see `Log::named_primary`.
+    named_primary: Option<Voter>,
     /// The furthest that another voter is known to be in the log: the number of slots that it has applied or, according
     /// to its reply to a read query, has voted in.
     pub(super) peer_slots_max: u64,
@@ -64,6 +68,7 @@ impl Progress {
     /// Forgets the primary and what the other voters have reported.
     pub(super) fn forget_voters(&mut self) {
         (self.primary, self.peer_slots_max, self.stuck_since) = (None, 0, None);
+        self.named_primary = None;
         self.reported.clear();
         self.followers.clear();
     }
@@ -84,6 +89,30 @@ impl Log {
     /// The primary, as of the last poll or report.
     pub(crate) fn primary(&self) -> Option<Voter> {
         self.progress.primary
+    }
+
+    /// The primary that users and other members are told of.
+    ///
+    /// The library may pass the role to a voter that is cut off, and soon afterwards to another. So a new primary is
+    /// named only once it has reported that it has reached its first slot. Until then, the previous one is.
+    pub(crate) fn named_primary(&self, hard_state: &HardState) -> Option<Voter> {
+        let Some((primary, first_slot)) = self.group().and_then(Group::primary_since) else {
+            return self.progress.primary;
+        };
+        let has_begun = hard_state.voter == Some(primary)
+            || self.progress_of(primary).is_some_and(|(_, applied)| applied >= first_slot);
+        let previous =
+            self.progress.named_primary.filter(|it| hard_state.ledger.voter_set.contains_key(it));
+        previous.filter(|_| !has_begun).or(Some(primary))
+    }
+
+    /// Whether this voter would name another primary than in its last report.
+    pub(super) fn has_primary_to_report(&self, hard_state: &HardState) -> bool {
+        let Some(previous) = self.progress.named_primary else { return false };
+        // Compare with the cached primary first, because asking the library is slow.
+        self.group().is_some()
+            && self.progress.primary != Some(previous)
+            && self.named_primary(hard_state) != Some(previous)
     }
 
     /// Whether another voter is known to be further in the log than this one.
@@ -127,9 +156,8 @@ impl Log {
         applied: u64,
     ) {
         if let Some(voting) = self.role.voting_mut() {
-            // If this report is from the primary that has left a request unanswered, that primary is alive and need not
-            // be replaced (see `takeover`).
-            voting.unanswered_request.take_if(|request| request.primary == voter);
+            // The voter is not silent (see `takeover`).
+            voting.unanswered_requests.remove(&voter);
         }
         let reported = &mut self.progress.reported;
         if reported.len() >= TRACKED_VOTERS_MAX && !reported.contains_key(&voter) {
@@ -198,12 +226,12 @@ impl Log {
         node: NodeId,
         output: &mut Output,
     ) {
-        let Some((group, from)) = self.group().zip(self.sender_info(node)) else { return };
+        let Some(from) = self.sender_info(node) else { return };
         let report = StrongMessage::Applied {
             from,
             slot: self.slots_applied(hard_state),
             wall: state.wall(),
-            primary: group.primary(),
+            primary: self.named_primary(hard_state),
         };
         self.send_message(state, node, report, output);
     }
@@ -244,7 +272,8 @@ impl Log {
         if self.follows(hard_state) { hard_state.ledger.slot } else { 0 }
     }
 
-    /// Reports this voter's progress to all members if it has changed, at most once per `REPORT_INTERVAL`.
+    /// Reports this voter's progress to all members if it has changed, at most once per `REPORT_INTERVAL`. A new primary
+    /// is reported at once.
     pub(crate) fn report_progress(
         &mut self,
         state: &mut Replicated,
@@ -263,7 +292,12 @@ impl Log {
             hard_state.is_voter_in(&hard_state.ledger) && !group.votes_on(hard_state.ledger.slot);
         let has_news = last_sent_slot != slot || is_joining;
         let is_too_soon = last_sent_at.is_some_and(|at| now.since(at) < REPORT_INTERVAL);
-        if !has_news || is_too_soon {
+        self.refresh_primary();
+        let has_new_primary = self.has_primary_to_report(hard_state);
+        if has_new_primary || self.progress.named_primary.is_none() {
+            self.progress.named_primary = self.named_primary(hard_state);
+        }
+        if (!has_news || is_too_soon) && !has_new_primary {
             return;
         }
         self.progress.last_report = (slot, Some(now));

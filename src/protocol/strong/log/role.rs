@@ -1,5 +1,7 @@
 //! Whether a member runs a consensus replica, and where its consensus records are while it does not.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::catching_up::StateTransferWait;
@@ -30,15 +32,13 @@ pub(super) struct Voting {
     pub(super) state_transfer: StateTransferWait,
     /// This voter's attempt to replace the primary, if one is running.
     pub(super) takeover: Option<Takeover>,
-    pub(super) unanswered_request: Option<UnansweredRequest>,
+    pub(super) unanswered_requests: BTreeMap<Voter, UnansweredRequest>,
 }
 
-/// A request that the primary has not answered, by which a backup detects that the primary is silent. It is the first
-/// slow-path request that the backup has sent to the primary since it last had a consensus message or a progress report
-/// from it.
+/// A request that another voter has not answered, by which this one detects that it is silent. It is the first
+/// slow-path request that was sent to that voter since its last consensus message or progress report.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnansweredRequest {
-    pub(super) primary: Voter,
     pub(super) since: Time,
     /// The log's position when the request was sent.
     pub(super) first_undecided_slot: u64,
@@ -57,7 +57,7 @@ impl Role {
             incarnation,
             state_transfer: StateTransferWait::default(),
             takeover: None,
-            unanswered_request: None,
+            unanswered_requests: BTreeMap::new(),
         }))
     }
 

@@ -6,17 +6,19 @@
 //!
 //! So one backup uses up those slots by proposing empty entries, in as many slots at a time as the library allows. That
 //! is a *takeover*.
+//!
+//! The library's choice of the next primary ignores who is reachable. If that voter is lost too, the one that takes
+//! over names another (`voters::primary`).
 
 use std::time::Duration;
 
 use super::Log;
-use super::role::UnansweredRequest;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::hard_state::HardState;
-use crate::protocol::wire::ledger::Entry;
+use crate::protocol::wire::ledger::{Entry, Voter};
 
 /// The most slots that one attempt fills. Demoting one primary takes under 80. Its successors may be down too, so this
 /// is enough for four demotions in a row.
@@ -38,31 +40,44 @@ pub(super) struct Takeover {
 }
 
 impl Log {
-    /// Whether the primary has left this voter's request unanswered for too long. A dead primary's link stays up for
-    /// seconds, so this notices the failure sooner. If it is too early to tell, schedules a poll.
+    /// When `voter` counts as silent, if it leaves this voter's request unanswered. A dead voter's link stays up for
+    /// seconds, so this notices the failure sooner.
+    fn silence_deadline(&self, voter: Voter) -> Option<Time> {
+        let voting = self.role.voting()?;
+        let request = voting.unanswered_requests.get(&voter)?;
+        // Until the others have decided a slot without that voter, the network may merely be slow.
+        (voting.group.decided_slot_count() > request.first_undecided_slot)
+            .then(|| voting.group.silence_deadline(request.since))
+    }
+
+    /// Whether this voter is taking over, and `voter` has left its request unanswered for too long.
+    pub(crate) fn is_silent_in_takeover(&self, voter: Voter, now: Time) -> bool {
+        self.is_taking_over() && self.silence_deadline(voter).is_some_and(|at| at <= now)
+    }
+
+    /// Whether the primary is silent. If it is too early to tell, schedules a poll.
     fn is_primary_silent(&mut self, now: Time) -> bool {
-        let Some(voting) = self.role.voting_mut() else { return false };
-        voting.unanswered_request.take_if(|request| Some(request.primary) != self.progress.primary);
-        let Some(UnansweredRequest { since, first_undecided_slot, .. }) = voting.unanswered_request
-        else {
+        let Some(deadline) = self.progress.primary.and_then(|it| self.silence_deadline(it)) else {
             return false;
         };
-        // Until the others have decided a slot without the primary, the network may merely be slow.
-        if voting.group.decided_slot_count() == first_undecided_slot {
-            return false;
+        if now < deadline {
+            self.poll_by(now, deadline);
         }
-        let silence_deadline = voting.group.silence_deadline(since);
-        if now < silence_deadline {
-            self.poll_by(now, silence_deadline);
-        }
-        silence_deadline <= now
+        deadline <= now
+    }
+
+    /// If this voter is taking over, returns the voter to which the library will pass the primary's role.
+    pub(crate) fn successor_in_takeover(&self) -> Option<Voter> {
+        let group = self.group().filter(|_| self.is_taking_over())?;
+        // If the library has chosen already, the latest configuration begins with the successor.
+        group.latest_voters().into_iter().find(|it| Some(*it) != self.progress.primary)
     }
 
     /// Postpones this voter's takeover by restarting its wait for the primary's answer. Called when a voter with a
     /// lower id is already proposing without the primary, because two such voters would compete for every slot.
     pub(super) fn defer_takeover(&mut self, now: Time) {
-        if let Some(request) =
-            self.role.voting_mut().and_then(|voting| voting.unanswered_request.as_mut())
+        if let Some((voting, primary)) = self.role.voting_mut().zip(self.progress.primary)
+            && let Some(request) = voting.unanswered_requests.get_mut(&primary)
         {
             request.since = now;
         }
@@ -111,6 +126,7 @@ impl Log {
             && self.learns_own_outcomes(hard_state)
             && self.has_quorum(state, peers, hard_state);
         let Some(voting) = self.role.voting_mut() else { return false };
+        voting.unanswered_requests.retain(|voter, _| ledger.voter_set.contains_key(voter));
         if !is_due {
             voting.takeover = None;
             return false;

@@ -149,7 +149,7 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Box<Knows> {
         let members = hard_state.fenced_with.clone();
         ledger.phase = Phase::Preparing { members, by: Voter(0), without: Vec::new() };
     }
-    let (wall, primary) = (view.state.wall(), view.log.primary());
+    let (wall, primary) = (view.state.wall(), view.log.named_primary(view.hard_state));
     let settled = settled_voters(view);
     let lost_vote = view.lost_voter_id();
     Box::new(Knows {

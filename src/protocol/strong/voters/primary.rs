@@ -6,7 +6,9 @@
 //!
 //! In strong mode, voters report changes of their cost to each other, so all rank the voters alike (`rank_voters`). The
 //! first voter in that ranking takes over as primary if it is the preferred one, or if the primary has been far for a
-//! while. An attempt to take over is a *campaign*. It is no election, and has two steps:
+//! while. A voter that replaces a lost primary (`log::takeover`) also passes the role to the first in that ranking, if
+//! the library would pass it to another lost voter. Each such attempt is a *campaign*. It is no election, and has two
+//! steps:
 //!
 //! 1. The voter proposes an ordinary log entry, which is ignored if a change of the voters is decided first.
 //! 2. Right after it has applied that entry, it proposes a reconfiguration to the consensus library. That lists all
@@ -87,6 +89,8 @@ pub(crate) struct PrimaryChoice {
     next_campaign_at: Time,
     /// The back-off after the last won campaign, or zero. See `BACKOFF_MIN`.
     backoff: Duration,
+    /// Until when a campaign that passes over a lost successor is running.
+    failover_campaign_until: Time,
 }
 
 impl CostReport {
@@ -142,14 +146,14 @@ impl PrimaryChoice {
     /// 2. Voters that are not far follow the shard's preference, if it has one.
     /// 3. The present primary comes next unless it is far, so that noise in the costs does not replace it.
     /// 4. The rest are sorted by cost.
-    pub(super) fn rank_voters(&self, view: View<'_>) -> Vec<Voter> {
+    pub(super) fn rank_voters(&self, view: View<'_>, now: Time) -> Vec<Voter> {
         let mut voters = Vec::from_iter(&view.hard_state.ledger.voter_set);
         let primary = view.log.primary();
         voters.sort_by_key(|(voter, node)| {
             let is_near = !self.is_far(**node);
             let preference_rank =
                 self.preference.iter().position(|it| it == *node).filter(|_| is_near);
-            let is_down = !view.gossip.is_linked(view.state, **node);
+            let is_down = is_lost(view, **voter, now);
             let stays_primary =
                 is_near && Some(**voter) == primary && self.costs.contains_key(node);
             (
@@ -183,7 +187,8 @@ impl PrimaryChoice {
         // Below wire level 28 the peers cannot decode reports.
         self.has_pending_work = cx.state.level().get() >= LEVEL_28 && !self.report_cost(cx, cost);
         let Some(primary) = cx.log.primary_node(cx.hard_state) else { return };
-        let is_ranked_first = self.rank_voters(cx.view()).first() == cx.hard_state.voter.as_ref();
+        let is_ranked_first =
+            self.rank_voters(cx.view(), cx.now).first() == cx.hard_state.voter.as_ref();
         // Reset the back-off if this voter is no longer the best choice, or if it is still primary two back-offs after
         // it won. (`next_campaign_at` lies one back-off after the win.)
         let has_stayed_primary =
@@ -203,22 +208,33 @@ impl PrimaryChoice {
             && self.next_campaign_at <= cx.now
             && may_campaign(cx.view())
         {
-            self.next_campaign_at = cx.now
-                + RETRY_INTERVAL
-                + cx.gossip.peers().slack.times(CAMPAIGN_ROUND_TRIPS, cx.now);
-            // Step 1 of the campaign. The entry has the form of a change of the voter set, but changes nothing: it adds
-            // this voter, which is in the set already.
-            propose_voter_changes(
-                cx,
-                Vec::from_iter(cx.hard_state.voter.map(|id| (id, Some(own_node)))),
-            );
+            self.next_campaign_at = begin_campaign(cx);
         }
     }
 
-    /// Step 2 of a campaign: reconfigures the log with this voter as primary, unless the campaign has timed out or its
-    /// reason is gone. Called when the entry of step 1 was decided with no change of the voters since its proposal.
+    /// Campaigns at once if this voter is replacing a lost primary whose successor is lost too.
+    ///
+    /// Other failovers need no campaign, and each one risks a late reconfiguration.
+    pub(crate) fn skip_lost_successor(&mut self, cx: &mut Context<'_>) {
+        if self.failover_campaign_until <= cx.now
+            && has_lost_successor(cx.view(), cx.now)
+            && may_campaign(cx.view())
+        {
+            self.failover_campaign_until = begin_campaign(cx);
+        }
+    }
+
+    /// Step 2 of a campaign: reconfigures the log with the first-ranked voter as primary, unless the campaign has timed
+    /// out or its reason is gone. Called when the entry of step 1 was decided with no change of the voters since its
+    /// proposal.
     pub(super) fn apply_campaign(&mut self, cx: &mut Context<'_>) {
-        let ranking = self.rank_voters(cx.view());
+        let ranking = self.rank_voters(cx.view(), cx.now);
+        if cx.now < self.failover_campaign_until {
+            if has_lost_successor(cx.view(), cx.now) && may_campaign(cx.view()) {
+                cx.log.reconfigure(cx.now, &ranking);
+            }
+            return;
+        }
         let is_campaign_current = self.better_since.is_some() && cx.now < self.next_campaign_at;
         if !is_campaign_current
             || !may_campaign(cx.view())
@@ -286,6 +302,27 @@ cx.roster.label(cx.state.config().node),
         let costs = self.costs.get(&node).zip(self.costs.values().min());
         costs.is_some_and(|(cost, least)| is_clearly_longer(*cost, *least))
     }
+}
+
+/// Step 1 of a campaign. Returns the deadline for applying its entry.
+fn begin_campaign(cx: &mut Context<'_>) -> Time {
+    // The entry has the form of a change of the voter set, but changes nothing: it adds this voter, which is in the set
+    // already.
+    let own_vote = cx.hard_state.voter.map(|id| (id, Some(cx.state.config().node)));
+    propose_voter_changes(cx, Vec::from_iter(own_vote));
+    cx.now + RETRY_INTERVAL + cx.gossip.peers().slack.times(CAMPAIGN_ROUND_TRIPS, cx.now)
+}
+
+/// Whether a voter has no link, or does not answer this voter's takeover.
+fn is_lost(view: View<'_>, voter: Voter, now: Time) -> bool {
+    let node = view.hard_state.node_of(voter);
+    !node.is_some_and(|it| view.gossip.is_linked(view.state, it))
+        || view.log.is_silent_in_takeover(voter, now)
+}
+
+/// Whether this voter is taking over, and the library would pass the primary's role to a lost voter.
+fn has_lost_successor(view: View<'_>, now: Time) -> bool {
+    view.log.successor_in_takeover().is_some_and(|it| is_lost(view, it, now))
 }
 
 /// Returns the round trip to the nearest majority, or `None` if no majority is reachable or this is the only voter.

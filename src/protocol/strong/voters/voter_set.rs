@@ -316,7 +316,7 @@ impl Voters {
             if has_quorum {
                 // The first voter in the order becomes the primary, which drives the log until the next change takes
                 // effect.
-                let order = self.primary.rank_voters(cx.view());
+                let order = self.primary.rank_voters(cx.view(), cx.now);
                 cx.log.reconfigure(cx.now, &order);
             }
         } else if has_too_many
