@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Exit;
 use super::instance::Instance;
+use super::node::prepare::InvalidSetting;
 use super::node::{password, siblings};
 use super::settings::{LookOnLan, Settings};
 use super::stored::{self, JoinFiles};
@@ -99,14 +100,19 @@ pub(super) fn is_marked(data: &Path, line: &str) -> bool {
     JoinFiles::JOINED.has_line(data, line)
 }
 
+/// Checks that `--join` can be carried out with these settings, and returns the data directory.
+pub(super) fn check_join(settings: &Settings) -> Result<&Path, InvalidSetting> {
+    if settings.secret_file.is_some() {
+        return Err(InvalidSetting::usage(
+            "--join obtains the secret: remove --join or --secret-file",
+        ));
+    }
+    stored::directory_for("--join", settings)
+}
+
 /// Redeems the code, unless that was done before, and stores the secret. Returns the pair of files that holds it.
 async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Result<JoinFiles, Exit> {
-    if settings.secret_file.is_some() {
-        return Err(
-            Exit::Usage.because("--join obtains the secret: remove --join or --secret-file")
-        );
-    }
-    let data = stored::directory_for("--join", settings)?;
+    let data = check_join(settings)?;
     // The stored settings begin with a line that names the redeemed code. Look for that line, so that the same command
     // restarts the node long after the code has expired.
     let code_line = code_heading(code);

@@ -11,41 +11,35 @@ pub(super) mod last_directory;
 mod notify;
 pub(super) mod occupied;
 pub(super) mod password;
+pub(super) mod prepare;
 mod reload;
 pub(super) mod siblings;
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
-use bytesize::ByteSize;
 use clap::Args;
 use futures_lite::future;
 use serde::Serialize;
 
 use self::banner::StartContext;
-use super::defaults::DATA_DIRECTORY;
+use self::prepare::{Prepared, Problems, prepare};
 use super::exit::{print, with_sources};
 use super::join::JoiningProgram;
-use super::settings::{HttpAuth, OnOff, Settings, YesNo, parse, tls};
+use super::settings::{Settings, parse};
 use super::shutdown::Shutdown;
 use super::stored::{self, JoinFiles};
 use super::{Exit, invite, join, output_file};
-use crate::api::http::{HttpAccess, HttpListener, HttpSettings};
+use crate::api::http::HttpListener;
 use crate::api::resp::listener::RespListener;
 use crate::api::resp::settings::{CLIENTS_MAX, Settings as RespSettings};
 use crate::api::resp::tls::Tls;
+use crate::embed::DRAIN_TIMEOUT;
 use crate::embed::password::PasswordForms;
-use crate::embed::{DRAIN_TIMEOUT, INITIAL_VOTERS};
 use crate::net::invitation::Code;
-use crate::net::{self, Emulation, NodeIdentity, Secret};
-use crate::protocol::model::cell::VALUE_BYTES_MAX;
-use crate::protocol::model::config::{
-    Durability, FANOUT_DEFAULT, INTERVAL_DEFAULT, VOTERS_DEFAULT,
-};
-use crate::protocol::profile::Profile;
-use crate::server::{Layout, Node, NodeConfig, StartError, StartOptions, StorageConfig};
+use crate::server::{Node, NodeConfig, StartError, StartOptions};
 use crate::storage::{StorageError, lock_holder};
 
 /// Runs one node until Ctrl-C or SIGTERM.
@@ -73,28 +67,6 @@ pub struct NodeArgs {
     /// A script can pipe the code to standard input. Other accounts can see a CODE on the command line.
     #[arg(long, value_name = "CODE", env = "QUORUMOR_JOIN", hide_env_values = true)]
     join: Option<Option<Code>>,
-}
-
-/// A setting that prevents a start. Converting it to [`Exit`] prints the message.
-pub(super) struct InvalidSetting {
-    exit: Exit,
-    message: String,
-}
-
-impl InvalidSetting {
-    fn new(exit: Exit, message: impl fmt::Display) -> Self {
-        Self { exit, message: message.to_string() }
-    }
-
-    fn usage(message: impl fmt::Display) -> Self {
-        Self::new(Exit::Usage, message)
-    }
-}
-
-impl From<InvalidSetting> for Exit {
-    fn from(invalid: InvalidSetting) -> Self {
-        invalid.exit.because(invalid.message)
-    }
 }
 
 /// The JSON content of `--ready-file`: the bound addresses.
@@ -209,28 +181,12 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     let prints_join_code =
         args.create && stored::store_secret_and_settings(&settings, stored::NO_HEADING)?;
     let settings = join::resolve_settings(settings, code, JoiningProgram::Node).await?;
-    let settings = siblings::add_peers_and_shared_settings(settings);
-    siblings::check_related(&settings)?;
-    last_directory::check_folder(&settings)?;
-    let settings = password::with_remembered(settings)?;
-    // A member of a cluster with a secret cannot link with its peers without that secret, and would run alone. So
-    // refuse to start a member whose secret is missing, unless `--listen` shows that the user wants it to run alone.
-    // The banner then has a warning.
-    //
-    // To show that, a node with a data directory needs a `--listen` with a host. A bare port is not enough, and neither
-    // is this machine's own name if that resolves to loopback (`OwnName`). For an in-memory node any `--listen` is
-    // enough, because it is then taken for a throwaway node.
-    let requires_secret = settings.data_directory().is_some() || settings.listen.is_none();
-    match (stored::missing_secret_warning(&settings).filter(|_| requires_secret), settings.listen) {
-        (Some(reason), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {
-            Err(Exit::Refused
-                .because(format!("{reason}. To run it alone, pass --listen 127.0.0.1")))
-        }
-        _ => Ok((
-            settings,
-            StartContext { is_new_directory, prints_join_code, existing_data_notice },
-        )),
+    let mut problems = Problems::default();
+    let settings = prepare::complete(settings, false, &mut problems);
+    if !problems.0.is_empty() {
+        return Err(problems.into());
     }
+    Ok((settings, StartContext { is_new_directory, prints_join_code, existing_data_notice }))
 }
 
 /// Refuses to start if the data directory or one of the ports is in use. If the settings are also invalid, it returns
@@ -254,11 +210,7 @@ fn check_not_in_use(
             ("--http", settings.http()),
         ]
     };
-    let are_settings_valid = || {
-        (has_secret || settings.listen_with(has_secret).ip().is_loopback())
-            && settings.secret_file.as_deref().is_none_or(|file| Secret::read(file).is_ok())
-            && setting_problems(settings).next().is_none()
-    };
+    let are_settings_valid = || prepare(settings, has_secret).is_ok();
     // If a running node has the directory, suggest the lowest free `--instance`.
     let free_instance = siblings::lowest_free_instance(settings).filter(|_| is_locked);
     let instance_addresses = addresses(&Settings { instance: free_instance, ..settings.clone() });
@@ -292,13 +244,18 @@ pub(super) async fn wait_for_end(node: &Node, stop: impl Future<Output = ()>) ->
     future::or(ended, future::or(duplicate_identity, halted)).await
 }
 
-/// Starts the node and dials its peers, without client listeners.
-pub(super) async fn start(
+/// Starts the node and dials its peers, without client listeners or a password.
+pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
+    let Prepared { config, options, .. } = prepare(settings, false)?;
+    start_prepared(settings, config, options, None).await
+}
+
+async fn start_prepared(
     settings: &Settings,
+    config: NodeConfig,
+    mut options: StartOptions,
     password: Option<PasswordForms>,
 ) -> Result<Node, Exit> {
-    let config = node_config(settings)?;
-    let mut options = start_options(settings)?;
     if let Some(password) = password.filter(|_| config.secret.is_none()) {
         options.password_key = Some(password.link_key().await);
     }
@@ -318,10 +275,8 @@ pub(super) async fn start(
 
 /// Starts the node and opens its Redis and HTTP listeners.
 async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
-    let password = password::read(settings)?;
-    let access = http_access(settings, password.as_ref())?;
-    let tls = client_tls(settings)?;
-    let node = start(settings, password.clone()).await?;
+    let Prepared { config, options, password, access, tls } = prepare(settings, false)?;
+    let node = start_prepared(settings, config, options, password.clone()).await?;
     node.evictor().set_policy(settings.maxmemory_policy.unwrap_or_default());
     node.requests().set_conditional_writes(settings.conditional_writes.unwrap_or_default());
     let bind_error = |flag: &str, error: &dyn fmt::Display| {
@@ -373,211 +328,6 @@ pub(super) fn is_salvageable(error: &StartError) -> bool {
                     | StorageError::Incomplete { .. }
             )
     )
-}
-
-/// Returns this node's index in a network profile, found by its listen address. If the profile lists no addresses, all
-/// links get its default settings, so any index works.
-fn index_in_profile(profile: &Profile, settings: &Settings) -> Result<usize, InvalidSetting> {
-    let addresses = profile.addresses();
-    if addresses.is_empty() {
-        return Ok(0);
-    }
-    let index = addresses.get(&settings.listen());
-    index.copied().ok_or_else(|| {
-        let name = profile.name();
-        InvalidSetting::usage(format!(
-            "profile {name:?} has [addresses], but not this node's --listen"
-        ))
-    })
-}
-
-fn node_config(settings: &Settings) -> Result<NodeConfig, Exit> {
-    let identity = NodeIdentity::fresh().map_err(|error| Exit::Failed.because(error))?;
-    let secret = match &settings.secret_file {
-        Some(path) => Some(Secret::read(path).map_err(|error| Exit::Refused.because(error))?),
-        None => None,
-    };
-
-    let mut config = NodeConfig::new(settings.name(), identity);
-    config.listen = settings.listen();
-    config.discovery = settings.has_discovery();
-    config.secret = secret;
-    config.emulation = emulation(settings)?;
-    if let Some(cluster) = &settings.cluster {
-        config.cluster.clone_from(cluster);
-    }
-    config.expects_peers = settings.peer.iter().flatten().next().is_some();
-    config.consistency = settings.consistency.unwrap_or_default();
-    config.voters = settings.voters.map_or(VOTERS_DEFAULT, |voters| voters.0);
-    config.strategy = settings.strategy.unwrap_or_default();
-    config.eager = settings.eager != Some(OnOff::Off);
-    config.interval = settings.interval.map_or(INTERVAL_DEFAULT, |interval| interval.0);
-    config.fanout = settings.fanout.map_or(FANOUT_DEFAULT, |fanout| fanout.0);
-    config.storage = storage_config(settings)?;
-    // As with Redis' maxmemory, 0 is no limit.
-    config.memory_bytes_max = settings.max_memory.map(byte_count).filter(|limit| *limit > 0);
-    config.value_bytes_max = value_limit(settings)?.map_or(config.value_bytes_max, byte_count);
-    Ok(config)
-}
-
-fn byte_count(size: ByteSize) -> usize {
-    usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
-}
-
-/// Validates `--max-value`. `None` selects the default, and so does a size of 0.
-fn value_limit(settings: &Settings) -> Result<Option<ByteSize>, InvalidSetting> {
-    let limit = ByteSize::b(VALUE_BYTES_MAX as u64);
-    match settings.max_value.filter(|size| size.as_u64() > 0) {
-        Some(size) if size > limit => {
-            Err(InvalidSetting::usage(format!("--max-value {size} is too large: at most {limit}")))
-        }
-        size => Ok(size),
-    }
-}
-
-/// Loads the `--profile` that the node emulates on its links, if there is one.
-fn emulation(settings: &Settings) -> Result<Option<Emulation>, InvalidSetting> {
-    let Some(name) = &settings.profile else { return Ok(None) };
-    let profile = net::load_profile(name).map_err(InvalidSetting::usage)?;
-    if !profile.faults.is_empty() {
-        log::warn!("only `compare` applies the profile's `down`; use `quorumor link` here");
-    }
-    let index = index_in_profile(&profile, settings)?;
-    Ok(Some(Emulation::new(profile, index, fastrand::u64(..))))
-}
-
-/// Describes each invalid setting that would prevent a start. Each description comes with the name of the check under
-/// which `quorumor doctor` reports it.
-pub(super) fn setting_problems(
-    settings: &Settings,
-) -> impl Iterator<Item = (&'static str, String)> {
-    let checks = [
-        (
-            "password",
-            password::with_remembered(settings.clone())
-                .and_then(|it| http_access(&it, password::read(&it)?.as_ref()))
-                .err(),
-        ),
-        ("tls", client_tls(settings).err()),
-        ("profile", emulation(settings).err()),
-        ("secret", second_secret(settings).err()),
-        ("settings", advertised_address(settings).err()),
-        ("settings", storage_config(settings).err()),
-        ("settings", layout(settings).err()),
-        ("settings", value_limit(settings).err()),
-        ("settings", name_problem("--name", settings.name.as_deref())),
-        ("settings", name_problem("--cluster", settings.cluster.as_deref())),
-        ("settings", ready_file_problem(settings)),
-    ];
-    checks.into_iter().filter_map(|(check, invalid)| Some((check, invalid?.message)))
-}
-
-pub(super) fn name_problem(flag: &str, name: Option<&str>) -> Option<InvalidSetting> {
-    let problem = match name? {
-        "" => "it is empty",
-        name => net::check_name(name).err()?,
-    };
-    Some(InvalidSetting::usage(format!("{flag} cannot be used: {problem}")))
-}
-
-/// Checks that the directory of `--ready-file` exists, or will be created as a part of the data directory's path.
-fn ready_file_problem(settings: &Settings) -> Option<InvalidSetting> {
-    let parent = settings.ready_file.as_ref()?.parent()?;
-    let will_be_created =
-        settings.data.as_deref().unwrap_or(Path::new(DATA_DIRECTORY)).starts_with(parent);
-    (!will_be_created && !parent.is_dir()).then(|| {
-        InvalidSetting::usage(format!("--ready-file: {} is not a directory", parent.display()))
-    })
-}
-
-fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
-    Ok(StartOptions {
-        consistency: settings.consistency,
-        initial_voters: settings.voters.is_none().then_some(INITIAL_VOTERS),
-        peer_hosts: settings.peer.iter().flatten().map(|it| (it.host.clone(), it.port)).collect(),
-        is_invited: settings.data_directory().is_some_and(crate::embed::joined::was_invited),
-        advertise: advertised_address(settings)?,
-        clock: settings.clock.unwrap_or_default(),
-        second_secret: second_secret(settings)?,
-        allow_faults: settings.allow_faults,
-        merge: settings.merge,
-        wire_level: settings.wire_level,
-        layout: layout(settings)?,
-        backlog_size: settings.backlog_size.map(byte_count),
-        ..StartOptions::default()
-    })
-}
-
-fn layout(settings: &Settings) -> Result<Option<Layout>, InvalidSetting> {
-    parse::layout(settings.shards, settings.replicas).map_err(InvalidSetting::usage)
-}
-
-/// Validates `--advertise`.
-fn advertised_address(settings: &Settings) -> Result<Option<(String, u16)>, InvalidSetting> {
-    let Some(address) = &settings.advertise else { return Ok(None) };
-    let ip = address.host.parse::<IpAddr>();
-    if address.port == 0 || ip.is_ok_and(|ip| ip.is_unspecified() || ip.is_multicast()) {
-        return Err(InvalidSetting::usage(format!(
-            "--advertise {address} cannot be dialled: give the host and port that peers can reach"
-        )));
-    }
-    Ok(Some((address.host.clone(), address.port)))
-}
-
-fn second_secret(settings: &Settings) -> Result<Option<Secret>, InvalidSetting> {
-    let Some(path) = &settings.second_secret_file else { return Ok(None) };
-    if settings.secret_file.is_none() {
-        return Err(InvalidSetting::usage("--second-secret-file needs --secret-file FILE"));
-    }
-    Secret::read(path).map(Some).map_err(|error| InvalidSetting::new(Exit::Refused, error))
-}
-
-/// Returns the storage settings, or `None` for a node that runs in memory.
-fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, InvalidSetting> {
-    let durability = settings.durability.unwrap_or_default();
-    if durability == Durability::None {
-        let contradiction = match (&settings.data, settings.salvage) {
-            (Some(_), _) => Some("--data"),
-            (None, true) => Some("--salvage"),
-            (None, false) => None,
-        };
-        return match contradiction {
-            Some(flag) => Err(InvalidSetting::usage(format!(
-                "{flag} contradicts --durability none, which keeps nothing on disk: remove one of them"
-            ))),
-            None => Ok(None),
-        };
-    }
-    let directory = settings.data.clone().unwrap_or_else(|| DATA_DIRECTORY.into());
-    let mut storage = StorageConfig::new(directory);
-    storage.durability = durability;
-    storage.salvage = settings.salvage;
-    if let Some(interval) = settings.sync_interval {
-        storage.sync_interval = interval.0;
-    }
-    Ok(Some(storage))
-}
-
-fn client_tls(settings: &Settings) -> Result<Option<Tls>, InvalidSetting> {
-    let (certificate, key) = (settings.tls_cert_file.as_deref(), settings.tls_key_file.as_deref());
-    tls::load(certificate, key, settings.tls_ca_cert_file.as_deref()).map_err(InvalidSetting::usage)
-}
-
-/// Returns the rules on who needs the password. The Redis listener uses them too.
-fn http_access(
-    settings: &Settings,
-    password: Option<&PasswordForms>,
-) -> Result<HttpAccess, InvalidSetting> {
-    let authenticates_local = settings.http_auth != Some(HttpAuth::Remote);
-    if settings.http_auth == Some(HttpAuth::Always) && password.is_none() {
-        return Err(InvalidSetting::usage("--http-auth always needs --requirepass-file FILE"));
-    }
-    let settings = HttpSettings { protected: settings.protected_mode != Some(YesNo::No) };
-    Ok(HttpAccess {
-        settings,
-        password: password.map(PasswordForms::verifier),
-        authenticates_local,
-    })
 }
 
 /// Writes the ready file atomically.

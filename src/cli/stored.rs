@@ -12,7 +12,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::Exit;
-use super::node::{name_problem, occupied};
+use super::node::occupied;
+use super::node::prepare::{InvalidSetting, check_name};
 use super::settings::{Settings, parse};
 pub(super) use crate::embed::joined::{JoinFiles, is_used};
 use crate::embed::joined::{can_protect_secret, knows_members, toml_line};
@@ -75,14 +76,17 @@ pub(super) fn name_toml(settings: &Settings, data: &Path) -> String {
         let text = fs::read_to_string(JoinFiles::JOINED.settings_file(data)).ok()?;
         toml::from_str::<Settings>(&text).ok()?.name
     };
-    let name = settings.name.clone().filter(|it| name_problem("--name", Some(it)).is_none());
+    let name = settings.name.clone().filter(|it| check_name("--name", Some(it)).is_ok());
     name.or_else(stored).map(|name| toml_line("name", name)).unwrap_or_default()
 }
 
 /// Returns the data directory, or a usage error saying that `flag` needs one.
-pub(super) fn directory_for<'a>(flag: &str, settings: &'a Settings) -> Result<&'a Path, Exit> {
+pub(super) fn directory_for<'a>(
+    flag: &str,
+    settings: &'a Settings,
+) -> Result<&'a Path, InvalidSetting> {
     settings.data_directory().ok_or_else(|| {
-        Exit::Usage.because(format!(
+        InvalidSetting::usage(format!(
             "{flag} keeps the secret in the data directory: remove --durability none"
         ))
     })
@@ -113,17 +117,8 @@ pub(super) fn open_for_secret(data: &Path) -> Result<Directory, Exit> {
 /// Returns whether the node should print a code for joining, which is the case if the directory records no other
 /// member.
 pub(super) fn store_secret_and_settings(settings: &Settings, heading: &str) -> Result<bool, Exit> {
-    // Validate before storing, because an invalid name would make later starts fail.
-    if let Some(invalid) = name_problem("--cluster", settings.cluster.as_deref()) {
-        return Err(invalid.into());
-    }
-    let data = directory_for("--create", settings)?;
-    if JoinFiles::JOINED.secret_file(data).exists() {
-        refuse_differences(settings, data)?;
-    } else {
-        if let Some(why) = missing_secret_warning(settings) {
-            return Err(Exit::Refused.because(why));
-        }
+    let data = check_create(settings)?;
+    if !JoinFiles::JOINED.secret_file(data).exists() {
         let layout = parse::layout(settings.shards, settings.replicas)
             .map_err(|why| Exit::Usage.because(why))?;
         let secret = settings.secret_file.as_deref().map_or_else(Secret::generate, Secret::read);
@@ -139,20 +134,38 @@ pub(super) fn store_secret_and_settings(settings: &Settings, heading: &str) -> R
     Ok(!knows_members(data))
 }
 
+/// Checks that `--create` can be carried out with these settings, and returns the data directory.
+pub(super) fn check_create(settings: &Settings) -> Result<&Path, InvalidSetting> {
+    // An invalid name that was stored would make later starts fail.
+    check_name("--cluster", settings.cluster.as_deref())?;
+    let data = directory_for("--create", settings)?;
+    if JoinFiles::JOINED.secret_file(data).exists() {
+        refuse_differences(settings, data)?;
+    } else if let Some(why) = missing_secret_warning(settings) {
+        return Err(InvalidSetting::new(Exit::Refused, why));
+    }
+    Ok(data)
+}
+
 /// Refuses a `--create` whose secret or shared settings differ from the stored ones. Otherwise the node would run with
 /// the given values now, and with the stored ones after its next start without flags.
-fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), Exit> {
+fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), InvalidSetting> {
     let (secret_path, settings_path) =
         (JoinFiles::JOINED.secret_file(data), JoinFiles::JOINED.settings_file(data));
     let refuse = |flag: &str, file: &Path| {
-        Err(Exit::Refused.because(format!(
-            "this directory has a cluster already, stored without that --{flag}. Leave the flag out, change {}, \
+        Err(InvalidSetting::new(
+            Exit::Refused,
+            format!(
+                "this directory has a cluster already, stored without that --{flag}. Leave the flag out, change {}, \
              or create a new cluster with --data NEW_DIRECTORY",
-            file.display()
-        )))
+                file.display()
+            ),
+        ))
     };
     let read = |file: &Path| {
-        Secret::read(file).map(|it| it.to_file_text()).map_err(|why| Exit::Refused.because(why))
+        Secret::read(file)
+            .map(|it| it.to_file_text())
+            .map_err(|why| InvalidSetting::new(Exit::Refused, why))
     };
     if let Some(given) = &settings.secret_file
         && read(given)? != read(&secret_path)?

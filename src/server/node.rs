@@ -313,9 +313,7 @@ impl Parts {
 
 /// Requires a secret if other machines can reach the node. Warns if only an earlier start had one.
 fn check_secret(config: &NodeConfig, cluster_record: &ClusterRecord) -> Result<(), StartError> {
-    if config.secret.is_none() && !config.listen.ip().is_loopback() {
-        return Err(StartError::NeedsSecret { listen: config.listen });
-    }
+    setup::check_exposure(config.listen, config.secret.is_some())?;
     if config.secret.is_none() && cluster_record.had_secret() {
         log::warn!(
             "the data directory was used with a secret; without it, this node reaches none of those members"

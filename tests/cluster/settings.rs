@@ -71,3 +71,56 @@ fn a_password_below_empty_lines_works_and_a_reload_names_what_it_does_not_apply(
         reload("the next start will fail");
     }
 }
+
+/// Runs `doctor` and then a node with the same flags, and checks that both accept them or both refuse them.
+fn assert_doctor_agrees(home: &Home, folder: &str, flags: &str, starts: bool) {
+    let port = |flag: &str| if flags.contains(flag) { String::new() } else { format!("{flag} 0") };
+    let flags = format!("{flags} {} {} {}", port("--listen"), port("--resp"), port("--http"));
+    let doctor = finish(&mut home.command(folder, &format!("doctor --discovery off {flags}")));
+    // Other checks depend on the machine.
+    let is_about_settings = |line: &&str| {
+        let checks = ["secret", "settings", "password", "data"];
+        checks.iter().any(|check| line.starts_with(&format!("FAIL  {check}")))
+    };
+    let failure = doctor.stdout.lines().find(is_about_settings);
+    assert_eq!(failure.is_none(), starts, "{flags}: {}{}", doctor.stdout, doctor.stderr);
+    let node = format!("node --discovery off {flags}");
+    if starts {
+        drop(home.start(folder, &node));
+    } else {
+        assert_eq!(doctor.status.code(), Some(1), "{flags}");
+        assert!(!finish(&mut home.command(folder, &node)).status.success(), "{flags}");
+    }
+}
+
+#[test]
+fn doctor_accepts_the_settings_with_which_a_node_starts_and_no_others() {
+    let home = Home::new();
+    let port = crate::common::free_port();
+    let same_port = format!("--resp {port} --http {port}");
+    let refused = [
+        "--wire-level 1",
+        &same_port,
+        "--ready-file .",
+        "--listen 0.0.0.0:0",
+        "--create --durability none",
+        "--max-value 1TB",
+        "--http-auth always",
+    ];
+    refused.iter().for_each(|flags| assert_doctor_agrees(&home, "refused", flags, false));
+
+    // A second instance takes the first one's secret.
+    assert_doctor_agrees(&home, "member", "--create --listen 127.0.0.1:0", true);
+    assert_doctor_agrees(&home, "member", "--create --cluster other", false);
+    let report =
+        finish(&mut home.command("member", "doctor --instance 2 --http 0 --listen 127.0.0.1:0"));
+    assert!(report.stdout.contains("joined.secret is valid"), "{}", report.stdout);
+    // The last directory has a secret, so a plain start in another folder is a mistake.
+    assert_doctor_agrees(&home, "elsewhere", "", false);
+
+    // A member that has lost its secret runs only if it is told to run alone.
+    assert!(finish(&mut home.command("lost", "keygen secret")).status.success());
+    assert_doctor_agrees(&home, "lost", "--secret-file secret --listen 127.0.0.1:0", true);
+    assert_doctor_agrees(&home, "lost", "", false);
+    assert_doctor_agrees(&home, "lost", "--listen 127.0.0.1:0", true);
+}

@@ -2,13 +2,13 @@
 
 use std::fs::{self, OpenOptions};
 use std::io;
-use std::net::SocketAddr;
 use std::path::Path;
 
 use super::{Finding, format_size};
 use crate::cli::node::is_salvageable;
 use crate::cli::node::last_directory::PreviousDirectory;
 use crate::cli::settings::Settings;
+use crate::cli::stored;
 use crate::net::{IdentityError, Secret};
 use crate::server::replica::durable::layout::examine_layout;
 use crate::server::{Layout, StartError, examine};
@@ -18,49 +18,46 @@ use crate::system::{self, advice};
 /// Less free disk space than this causes a warning.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
-/// Checks that the secret file is valid and private, or that the node needs none.
-pub(super) fn check_secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
-    let Some(path) = path else {
-        return if listen.ip().is_loopback() {
-            Finding::ok("secret", "none: a node serves this machine only")
-        } else {
-            Finding::fail(
-                "secret",
-                format!("none, but other machines can reach {listen}: a node would not start"),
-                "--create on the first machine, --join on the others, or `quorumor keygen FILE` and --secret-file FILE",
-            )
-        };
-    };
-    let name = path.display();
-    match Secret::read(path) {
-        Ok(_) => Finding::ok("secret", format!("{name} is valid, and only its owner can read it")),
-        Err(error) if path.exists() => {
-            let fix = match &error {
-                IdentityError::Permissions { .. } => advice::make_private(path),
-                IdentityError::File { .. } => {
-                    "run this as the owner of the file, or give this account a copy of its own"
-                        .to_owned()
-                }
-                _ => "copy it again from another machine of the cluster".to_owned(),
-            };
-            Finding::fail("secret", error.to_string(), fix)
+/// Describes the secret of a node that can start.
+pub(super) fn describe_secret(settings: &Settings, obtains_secret: bool) -> Finding {
+    match (&settings.secret_file, stored::missing_secret_warning(settings)) {
+        (Some(path), _) => {
+            let name = path.display();
+            Finding::ok("secret", format!("{name} is valid, and only its owner can read it"))
         }
-        Err(error) => Finding::fail(
-            "secret",
-            error.to_string(),
-            format!(
-                "copy it from another machine, or for a new cluster run `quorumor keygen {name}`"
-            ),
-        ),
+        (None, _) if obtains_secret => Finding::ok("secret", "none yet: the start obtains one"),
+        (None, Some(fix)) => {
+            Finding::warn("secret", "none, but the data directory was used with one", fix)
+        }
+        (None, None) => Finding::ok("secret", "none: a node serves this machine only"),
     }
 }
 
-/// Checks the data directory as a starting node would. If the user did not choose the directory, being unable to create
-/// it is only a warning.
-pub(super) fn check_data_directory(path: &Path, is_chosen_by_user: bool) -> Vec<Finding> {
+/// Returns the advice for a secret file that cannot be used.
+pub(super) fn secret_fix(path: &Path) -> Option<String> {
+    Some(match Secret::read(path).err()? {
+        _ if !path.exists() => format!(
+            "copy it from another machine, or for a new cluster run `quorumor keygen {}`",
+            path.display()
+        ),
+        IdentityError::Permissions { .. } => advice::make_private(path),
+        IdentityError::File { .. } => {
+            "run this as the owner of the file, or give this account a copy of its own".to_owned()
+        }
+        _ => "copy it again from another machine of the cluster".to_owned(),
+    })
+}
+
+/// Checks the data directory as a starting node would. Being unable to create it is only a warning unless it
+/// `is_needed`, and so is damage if the node `salvages`.
+pub(super) fn check_data_directory(path: &Path, is_needed: bool, salvages: bool) -> Vec<Finding> {
     let name = path.display();
     let examined = match examine(path) {
         Ok(examined) => examined,
+        Err(error) if salvages && is_salvageable(&error) => {
+            let fix = "--salvage keeps the readable data; restore a backup if that is too little";
+            return vec![Finding::warn("data", error.to_string(), fix)];
+        }
         Err(error) => {
             return start_error_findings(path, &error)
                 .into_iter()
@@ -91,7 +88,7 @@ pub(super) fn check_data_directory(path: &Path, is_chosen_by_user: bool) -> Vec<
                 _ => writability_fix(&error, existing_path),
             };
             let fix = format!("{fix}, or choose another one with --data");
-            if is_chosen_by_user || examined != Examined::Absent {
+            if is_needed || examined != Examined::Absent {
                 Finding::fail("data", description, fix)
             } else {
                 Finding::warn("data", format!("{name} cannot be created here: {description}"), fix)
@@ -210,56 +207,44 @@ mod tests {
     use super::super::Health;
     use super::*;
 
-    const LOOPBACK: &str = "127.0.0.1:7400";
-    const EVERYWHERE: &str = "0.0.0.0:7400";
-
     #[test]
-    fn a_secret_is_required_beyond_loopback() {
-        assert_eq!(check_secret(None, LOOPBACK.parse().unwrap()).health, Health::Ok);
-        let finding = check_secret(None, EVERYWHERE.parse().unwrap());
-        assert_eq!(finding.health, Health::Fail);
-        assert!(finding.fix.unwrap().contains("keygen"));
-    }
-
-    #[test]
-    fn a_secret_file_must_be_private() {
+    fn the_advice_for_a_secret_file_fits_its_fault() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");
-        let listen = EVERYWHERE.parse().unwrap();
-        assert!(check_secret(Some(&path), listen).fix.unwrap().contains("keygen"));
+        assert!(secret_fix(&path).unwrap().contains("keygen"));
         Secret::generate().unwrap().write_new(&path).unwrap();
-        assert_eq!(check_secret(Some(&path), listen).health, Health::Ok);
+        assert_eq!(secret_fix(&path), None);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        let finding = check_secret(Some(&path), listen);
-        assert_eq!(finding.health, Health::Fail);
-        assert!(finding.fix.unwrap().contains("chmod 600"));
+        assert!(secret_fix(&path).unwrap().contains("chmod 600"));
     }
 
     #[test]
     fn the_data_directory_is_checked_without_changing_it() {
         let folder = tempfile::tempdir().unwrap();
         let missing = folder.path().join("a").join("b");
-        let findings = check_data_directory(&missing, true);
+        let findings = check_data_directory(&missing, true, false);
         assert!(findings[0].what.contains("can be created"), "{findings:?}");
         assert!(!missing.exists() && !folder.path().join("a").exists());
 
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        let findings = check_data_directory(folder.path(), true);
+        let findings = check_data_directory(folder.path(), true, false);
         assert!(
             findings.iter().any(|it| it.what.contains("open to other accounts")),
             "{findings:?}"
         );
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o700)).unwrap();
         assert!(
-            check_data_directory(folder.path(), true).iter().all(|it| !it.what.contains("open to")),
+            check_data_directory(folder.path(), true, false)
+                .iter()
+                .all(|it| !it.what.contains("open to")),
             "{findings:?}"
         );
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "nothing is left behind");
 
         let file = folder.path().join("file");
         fs::write(&file, "").unwrap();
-        assert_eq!(check_data_directory(&file, true)[0].health, Health::Fail);
-        assert_eq!(check_data_directory(&file.join("below"), true)[0].health, Health::Fail);
+        assert_eq!(check_data_directory(&file, true, false)[0].health, Health::Fail);
+        assert_eq!(check_data_directory(&file.join("below"), true, false)[0].health, Health::Fail);
     }
 
     /// Each directory that a starting node would refuse fails the check, with a specific fix.
@@ -268,7 +253,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("data");
         let first_finding = || {
-            let finding = check_data_directory(&path, true).remove(0);
+            let finding = check_data_directory(&path, true, false).remove(0);
             (finding.health, finding.what, finding.fix.unwrap_or_default())
         };
         std::os::unix::fs::symlink(folder.path().join("gone"), &path).unwrap();

@@ -4,6 +4,8 @@
 //! user can type. The checks leave nothing changed: they release the ports that they bind, and remove the files that
 //! they write.
 //!
+//! The settings are judged by the code that starts a node (`node::prepare`). The other checks are:
+//!
 //! - `network`: ports, the permission to use the LAN, network interfaces, multicast.
 //! - `firewall`: the rules for incoming packets.
 //! - `machine`: clock, limits, buffers.
@@ -32,7 +34,8 @@ use serde::Serialize;
 use self::running::RunningNode;
 use super::Exit;
 use super::exit::{json_text, print};
-use super::node::setting_problems;
+use super::join::check_join;
+use super::node::prepare::{Problems, complete, prepare};
 use super::settings::{Settings, parse};
 use super::stored::{self, JoinFiles};
 use crate::text::printable;
@@ -58,13 +61,13 @@ pub struct DoctorArgs {
     #[arg(value_parser = parse::path())]
     config: Option<PathBuf>,
 
-    /// Accepted so that a node's flags can be repeated; the code is not used.
-    #[arg(long = "join", value_name = "CODE")]
-    _join: Option<Option<String>>,
+    /// Checks a start with --join. The code is not used.
+    #[arg(long, value_name = "CODE")]
+    join: Option<Option<String>>,
 
-    /// Accepted likewise; nothing is created.
-    #[arg(long = "create")]
-    _create: bool,
+    /// Checks a start with --create. Nothing is created.
+    #[arg(long, conflicts_with = "join")]
+    create: bool,
 
     /// Prints JSON.
     #[arg(long)]
@@ -139,6 +142,12 @@ pub fn run(args: &DoctorArgs) -> Exit {
         Ok(given) => given,
         Err(exit) => return exit,
     };
+    let mut problems = Problems::default();
+    if args.create {
+        problems.check("settings", stored::check_create(&given));
+    } else if args.join.is_some() {
+        problems.check("settings", check_join(&given));
+    }
     let query_result = RunningNode::query(given.http());
     let service_finding = running::check_service(&query_result, &given);
     let running = query_result.ok();
@@ -151,7 +160,11 @@ pub fn run(args: &DoctorArgs) -> Exit {
         Ok(settings) => settings,
         Err(exit) => return exit,
     };
-    let mut findings = check_all(&settings, running.as_ref());
+    let obtains_secret = (args.create || args.join.is_some()) && settings.secret_file.is_none();
+    let settings = complete(settings, obtains_secret, &mut problems);
+    problems.0.extend(prepare(&settings, obtains_secret).err().unwrap_or_default().0);
+    let mut findings = check_settings(&settings, obtains_secret, problems);
+    findings.extend(check_all(&settings, running.as_ref()));
     findings.insert(0, service_finding);
     let verdict =
         findings.iter().filter(|it| it.checked).map(|it| it.health).max().unwrap_or(Health::Ok);
@@ -159,23 +172,32 @@ pub fn run(args: &DoctorArgs) -> Exit {
     print_report(&report, args.json)
 }
 
-/// Runs the checks that need the resolved settings, in the order of the report.
+/// Reports the `problems` for which a node would refuse to start, and its secret if that is none of them.
+fn check_settings(settings: &Settings, obtains_secret: bool, problems: Problems) -> Vec<Finding> {
+    let has_secret_problem = problems.0.iter().any(|(check, _)| *check == "secret");
+    let secret = (!has_secret_problem).then(|| files::describe_secret(settings, obtains_secret));
+    let failures = problems.0.into_iter().map(|(check, problem)| {
+        let secret_file = settings.secret_file.as_deref().filter(|_| check == "secret");
+        let fix = secret_file.and_then(files::secret_fix);
+        let fix = fix.unwrap_or_else(|| "a node does not start until this is corrected".to_owned());
+        Finding::fail(
+            check,
+            problem.message.lines().map(str::trim).collect::<Vec<_>>().join(" "),
+            fix,
+        )
+    });
+    secret.into_iter().chain(failures).collect()
+}
+
+/// Runs the checks of the machine and the network, in the order of the report.
 fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding> {
     let listen = settings.listen();
-    let mut findings = vec![match stored::missing_secret_warning(settings) {
-        Some(fix) => Finding::fail("secret", "none, but the data directory was used with one", fix),
-        None => files::check_secret(settings.secret_file.as_deref(), listen),
-    }];
-    findings.extend(running.and_then(|node| node.check_reachable(settings)));
-    findings.extend(
-        setting_problems(settings).map(|(check, problem)| {
-            Finding::fail(check, problem, "correct or remove this setting")
-        }),
-    );
+    let mut findings = Vec::from_iter(running.and_then(|node| node.check_reachable(settings)));
     let data = settings.data_directory();
     if let Some(path) = data {
-        let is_chosen_by_user = settings.data.is_some();
-        findings.extend(files::check_data_directory(path, is_chosen_by_user));
+        // A running node whose directory is unknown does not need the default one.
+        let is_needed = settings.data.is_some() || running.is_none();
+        findings.extend(files::check_data_directory(path, is_needed, settings.salvage));
         let wanted_layout = parse::layout(settings.shards, settings.replicas);
         findings.extend(wanted_layout.ok().and_then(|wanted| files::check_layout(path, wanted)));
     }

@@ -188,7 +188,7 @@ async fn start(settings: &Settings) -> Result<Cluster, Exit> {
             "the data directory has a password, and FaceTwit asks for none: pass another --data",
         ));
     }
-    let node = node::start(settings, None).await?;
+    let node = node::start(settings).await?;
     if let Some(layout) = node.layout() {
         node.close().await;
         return Err(Exit::Usage.because(format!(

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use super::prepare::InvalidSetting;
 use super::{occupied, siblings};
 use crate::cli::Exit;
 use crate::cli::settings::Settings;
@@ -47,7 +48,7 @@ impl PreviousDirectory {
 /// has a secret. The user most likely meant to start that member, and would write to a store that never reaches it.
 ///
 /// A recorded directory without a secret refuses nothing, or every second trial would be refused.
-pub(super) fn check_folder(settings: &Settings) -> Result<(), Exit> {
+pub(super) fn check_folder(settings: &Settings) -> Result<(), InvalidSetting> {
     let is_plain_first_start = !settings.is_data_given
         && settings.data_directory().is_some_and(is_new)
         && settings.peer.iter().flatten().next().is_none()
@@ -60,12 +61,15 @@ pub(super) fn check_folder(settings: &Settings) -> Result<(), Exit> {
     let here = settings.first_directory();
     let here = std::path::absolute(here).unwrap_or_else(|_| here.to_owned());
     let command = |data: String| printable(&occupied::command_with(&[("--data", data)]));
-    Err(Exit::Refused.because(format!(
-        "this folder has no data directory, and you last ran a member of a cluster in another one. Writes to a new \
+    Err(InvalidSetting::new(
+        Exit::Refused,
+        format!(
+            "this folder has no data directory, and you last ran a member of a cluster in another one. Writes to a new \
          node here would never reach that cluster.\nTo start that member:\n  {}\nTo start a separate, empty node:\n  {}",
-        command(previous.path),
-        command(here.display().to_string())
-    )))
+            command(previous.path),
+            command(here.display().to_string())
+        ),
+    ))
 }
 
 /// Whether no node has run in a directory.

@@ -6,7 +6,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use super::{InvalidSetting, siblings};
+use super::prepare::InvalidSetting;
+use super::siblings;
 use crate::cli::Exit;
 use crate::cli::settings::Settings;
 use crate::embed::password::{PasswordForms, PasswordRecord, read_password};

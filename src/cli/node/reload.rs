@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use futures_lite::{StreamExt, future};
 
-use super::{ServingNode, client_tls};
+use super::ServingNode;
+use super::prepare::client_tls;
 use crate::cli::settings::Settings;
 use crate::system::Signals;
 use crate::text::{self, SMALL_FILE_BYTES_MAX, printable};

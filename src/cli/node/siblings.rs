@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::last_directory::is_new;
+use super::prepare::InvalidSetting;
 use crate::cli::Exit;
 use crate::cli::instance::Instance;
 use crate::cli::settings::{PeerAddress, Settings};
@@ -116,15 +117,18 @@ pub(super) fn exist(settings: &Settings) -> bool {
 
 /// Refuses to start if the folder has an unrelated instance, unless one of the two has a secret, which keeps them from
 /// linking.
-pub(super) fn check_related(settings: &Settings) -> Result<(), Exit> {
+pub(super) fn check_related(settings: &Settings) -> Result<(), InvalidSetting> {
     let is_conflicting = |it: &&Sibling| !it.is_related && it.record.secret_file.is_none();
     match (siblings(settings).iter().find(is_conflicting), settings.data_directory()) {
         (Some(Sibling { instance, .. }), Some(data)) if settings.secret_file.is_none() => {
-            Err(Exit::Refused.because(format!(
-                "{} and instance {instance} hold separate data, and as one cluster each could overwrite the other's keys. \
+            Err(InvalidSetting::new(
+                Exit::Refused,
+                format!(
+                    "{} and instance {instance} hold separate data, and as one cluster each could overwrite the other's keys. \
                  Move one of the directories to another folder, or pass --merge to combine them",
-                data.display()
-            )))
+                    data.display()
+                ),
+            ))
         }
         _ => Ok(()),
     }

@@ -23,6 +23,7 @@ use self::parse::Listen;
 use super::Exit;
 use super::defaults::{DATA_DIRECTORY, HTTP_PORT, RESP_PORT, machine_name};
 use super::instance::Instance;
+use super::node::prepare::InvalidSetting;
 use crate::embed::PEER_PORT;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::eviction::EvictionPolicy;
@@ -562,11 +563,11 @@ impl Settings {
     }
 
     /// Reads settings from a TOML file.
-    pub(super) fn read(path: &Path) -> Result<Self, Exit> {
+    pub(super) fn read(path: &Path) -> Result<Self, InvalidSetting> {
         let name = path.display();
         let text = text::read(path, SMALL_FILE_BYTES_MAX)
-            .map_err(|error| Exit::Usage.because(format!("cannot read {name}: {error}")))?;
-        toml::from_str(&text).map_err(|error| Exit::Usage.because(format!("{name}: {error}")))
+            .map_err(|error| InvalidSetting::usage(format!("cannot read {name}: {error}")))?;
+        toml::from_str(&text).map_err(|error| InvalidSetting::usage(format!("{name}: {error}")))
     }
 
     /// Fills each unset setting from `fallback`, such as the settings of a file.

@@ -1,5 +1,6 @@
 //! Derives the configuration of a node's shards and links from the node's own.
 
+use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -156,6 +157,15 @@ pub(crate) fn net_config(
         hello: Vec::new(),
         emulation: config.emulation.clone(),
         limits: Limits::default(),
+    }
+}
+
+/// Requires a secret if other machines can reach the node.
+pub(crate) fn check_exposure(listen: SocketAddr, has_secret: bool) -> Result<(), StartError> {
+    if has_secret || listen.ip().is_loopback() {
+        Ok(())
+    } else {
+        Err(StartError::NeedsSecret { listen })
     }
 }
 
