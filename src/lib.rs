@@ -43,7 +43,11 @@
 //! # Cargo features
 //!
 //! - `cli` (default): the command line, lab, simulator and web pages. A program that embeds a node can turn it off.
-//! - `internal-docs`: also documents the modules that a node is built from. They stay public and compatible.
+//!
+//! # Stability
+//!
+//! Later releases keep what is documented here. The hidden modules are public only for this crate's own program, examples
+//! and tests, and may change in any release.
 
 #![cfg_attr(not(windows), forbid(unsafe_code))]
 // The lower layers have items that only the binary uses. The default build still reports dead code.
@@ -63,30 +67,30 @@ macro_rules! eprintln {
     };
 }
 
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+#[doc(hidden)]
 pub mod api;
 #[cfg(feature = "cli")]
 mod classroom;
 #[cfg(feature = "cli")]
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+#[doc(hidden)]
 pub mod cli;
 mod embed;
 #[cfg(feature = "cli")]
 mod facetwit;
 #[cfg(feature = "cli")]
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+#[doc(hidden)]
 pub mod lab;
 mod lock;
 mod msgpack;
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+#[doc(hidden)]
 pub mod net;
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+#[doc(hidden)]
 pub mod protocol;
 pub mod server;
 #[cfg(feature = "cli")]
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+#[doc(hidden)]
 pub mod sim;
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+#[doc(hidden)]
 pub mod storage;
 mod system;
 mod task;
@@ -127,8 +131,9 @@ pub mod types {
         protocol::model::digest::DigestHash,
         protocol::model::id::{NodeId, Origin, ShardId},
         protocol::model::stamp::{Dot, Epoch, Lamport, Stamp},
+        protocol::model::time::WallTime,
         protocol::profile,
-        protocol::store::Fingerprint,
+        protocol::store::{Fingerprint, Reader},
         protocol::wire::boundary::Counters,
         protocol::wire::record::RecordError,
         storage::{BackupError, Rejected, StorageError},

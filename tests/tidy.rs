@@ -761,9 +761,8 @@ fn names_every_dependency(manifest: &toml::Table, page: &str) -> Vec<String> {
 /// One crate, with the features that CI builds both ways.
 fn is_one_crate(manifest: &toml::Table) -> Vec<String> {
     let features = manifest.get("features").and_then(toml::Value::as_table).into_iter().flatten();
-    let features = features
-        .map(|(name, _)| name.as_str())
-        .filter(|it| !["default", "cli", "internal-docs"].contains(it));
+    let features =
+        features.map(|(name, _)| name.as_str()).filter(|it| !["default", "cli"].contains(it));
     let surplus = features.chain(manifest.contains_key("workspace").then_some("workspace"));
     surplus.map(|name| format!("Cargo.toml: `{name}` is a build that CI does not check")).collect()
 }

@@ -193,7 +193,7 @@ impl Db {
         let ready = async {
             while let Some(why) = self.not_ready_reason().await {
                 reason = why;
-                task::sleep(POLL_INTERVAL).await;
+                async_std::task::sleep(POLL_INTERVAL).await;
             }
         };
         let outcome = self.with_timeout(within, ready).await?;
@@ -207,8 +207,9 @@ impl Db {
     /// Waits until this node has links to at least `count` peers.
     pub async fn wait_peers(&self, count: usize, within: Duration) -> Result<(), Error> {
         let linked = async {
-            // `meet` waits for `count` live peers until the deadline, and returns how many there are.
-            while self.node().meet(count, Some(Instant::now() + POLL_INTERVAL)).await < count {}
+            while self.node().home().peers().count() < count {
+                async_std::task::sleep(POLL_INTERVAL).await;
+            }
         };
         let outcome = self.with_timeout(within, linked).await?;
         outcome.ok_or_else(|| Error::Timeout(format!("fewer than {count} peers are linked")))

@@ -14,12 +14,11 @@
 //! - `watch`: follows the keys of all shards.
 //! - `redis`: the state that a cluster's Redis listeners share.
 //! - `measure`: probes for `compare --attach`, and the dashboard's view.
-//! - `node`: starts and stops the parts. `compat`: released methods, as adapters.
+//! - `node`: starts and stops the parts.
 //! - `cluster`: a handle on all members, for the dashboard and FaceTwit.
 
 pub(crate) mod admin;
 mod cluster;
-mod compat;
 pub(crate) mod config;
 pub(crate) mod host;
 pub(crate) mod measure;
@@ -31,13 +30,13 @@ pub(crate) mod requests;
 pub(crate) mod rpc;
 pub(crate) mod watch;
 
-// The `pub` names below are released, and cannot change. Those that say little without their paths:
+// Some of these names say little without their paths:
 //
 // - `About` and `Made` are a backup's metadata and summary, and `check` verifies a backup.
 // - `Exact` is a byte string in JSON.
 // - `GaveWay` says why a node stopped as the duplicate of another.
 // - `Opinion` is one peer's hashes in an `Agreement`.
-// - `examine` checks a data directory, and `Entered` is another name for `ShardGuard`.
+// - `examine` checks a data directory.
 pub use crate::net::LinkFault;
 pub use crate::protocol::cluster::layout::{Layout, LayoutError};
 pub use crate::protocol::lifecycle::restore::Restored;
@@ -73,19 +72,11 @@ pub use replica::queries::{Agreement, Opinion};
 pub use rpc::member::{Inspection, Outcome, PeerError, Version};
 
 // A node's low-level building blocks. Programs should use `Builder` and `Db` instead.
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+#[doc(hidden)]
 pub use {
-    crate::storage::Position,
-    compat::WriteError,
     config::options::StartOptions,
     config::{NodeConfig, Observer, StorageConfig},
     host::identity::examine,
     host::listeners::Listener,
-    host::pending::Answers,
-    replica::durable::Journaled,
-    replica::guard::{ShardGuard, ShardGuard as Entered},
-    rpc::member::Holder,
+    replica::guard::ShardGuard,
 };
-
-#[deprecated(note = "renamed to `SyncStatus`")]
-pub use SyncStatus as FillStatus;

@@ -79,7 +79,7 @@ impl Node {
     /// # Errors
     /// When the address or the data directory cannot be used, or other machines could reach the node and there is no
     /// secret.
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub async fn start(config: NodeConfig) -> Result<Self, StartError> {
         Self::start_at(config, Instant::now()).await
     }
@@ -89,7 +89,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::start`].
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub async fn start_at(config: NodeConfig, clock_zero: Instant) -> Result<Self, StartError> {
         Self::start_with(
             config,
@@ -102,7 +102,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::start`].
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub async fn start_with(config: NodeConfig, options: StartOptions) -> Result<Self, StartError> {
         // Complete the configuration. If the data directory has stored members' addresses, the node expects peers even
         // if `config` does not say so.

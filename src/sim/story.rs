@@ -331,7 +331,6 @@ impl Story {
             Event::Renewed { .. } => "continues as a new origin".to_owned(),
             Event::Rebuilding { why } => format!("RESYNCS: {why}"),
             Event::Refilling => "asks another peer for a copy".to_owned(),
-            Event::Redeleted { .. } | Event::Rewritten { .. } => return None,
             Event::Rebuilt { kept } => {
                 format!("has joined a copy, and keeps {kept} cells of its own")
             }

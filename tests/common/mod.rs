@@ -651,3 +651,9 @@ impl Client {
         })
     }
 }
+
+/// The commands of a node in this process.
+pub(crate) fn client_of(node: &quorumor::server::Node) -> quorumor::Client {
+    let cluster = quorumor::server::Cluster::of(node.clone());
+    quorumor::Client::at(&cluster, node.id()).expect("the node is its cluster's member")
+}

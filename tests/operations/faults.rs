@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 
 use async_std::task::{block_on, sleep};
 use quorumor::net::NodeIdentity;
-use quorumor::protocol::operation::{Answer, Mode, Operation, Text, Word};
+use quorumor::protocol::operation::{Answer, Argument, Mode, Operation, Text};
 use quorumor::protocol::profile::Profile;
 use quorumor::server::{
     Cluster, LinkFault, LocalOptions, Node, NodeConfig, PeerError, StartOptions,
 };
+
+use crate::common::client_of;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const LATENCY: Duration = LinkFault::LATENCY_MAX;
@@ -187,16 +189,16 @@ fn strong_requests_succeed_in_slow_motion() {
     block_on(async {
         let cluster = start_local(Mode::Strong, None).await;
         let nodes = cluster.nodes();
-        nodes[0].set("key", "fast").await.unwrap();
+        client_of(&nodes[0]).set("key", "fast").await.unwrap();
         set_all_links(&cluster, fault(false, LATENCY, 0.0)).await;
         let began = Instant::now();
-        nodes[1].set("key", "slow").await.unwrap();
+        client_of(&nodes[1]).set("key", "slow").await.unwrap();
         assert!(began.elapsed() >= 2 * LATENCY);
-        let get = Operation::Text(Text::Get(Word(b"key")));
+        let get = Operation::Text(Text::Get(Argument(b"key")));
         let read = cluster.execute_at(nodes[2].id(), &get).await.unwrap();
         assert_eq!(read.answer, Answer::Bulk(b"slow".to_vec()));
         cluster.heal().await.unwrap();
-        nodes[2].set("key", "fast again").await.unwrap();
+        client_of(&nodes[2]).set("key", "fast again").await.unwrap();
         assert_nobody_was_down(nodes);
     });
 }
@@ -210,7 +212,7 @@ fn nodes_link_and_replicate_under_a_slow_profile() {
         options.profile = Some(Profile::parse("slow.toml", text).unwrap());
         let cluster = Cluster::start_local(options).await.unwrap();
         let nodes = cluster.nodes();
-        nodes[0].set("key", "").await.unwrap();
+        client_of(&nodes[0]).set("key", "").await.unwrap();
         until("the write", || holds(&nodes[1], "key")).await;
         assert_nobody_was_down(nodes);
     });

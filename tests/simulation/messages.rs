@@ -14,7 +14,7 @@ use quorumor::protocol::cell::{CellWrite, Content, Field, Key, RESERVED_PREFIX, 
 use quorumor::protocol::codec;
 use quorumor::protocol::config::{Config, Strategy as Direction};
 use quorumor::protocol::digest::Digest;
-use quorumor::protocol::event::{Event, Misdeed};
+use quorumor::protocol::event::{Event, ProtocolViolation};
 use quorumor::protocol::id::{NodeId, Origin, ShardId};
 use quorumor::protocol::message::{Envelope, Message, Scope, WIRE_VERSION};
 use quorumor::protocol::roster::{MEMBERS_MAX, Member, State};
@@ -384,7 +384,7 @@ proptest! {
 }
 
 /// What node 1 says to a push from node 2 of one write made absurd by `change`.
-fn misdeed(change: impl Fn(&mut Write)) -> (Vec<Misdeed>, bool) {
+fn misdeed(change: impl Fn(&mut Write)) -> (Vec<ProtocolViolation>, bool) {
     let mut pair = Pair::new(Direction::PushPull, false);
     let cell = CellWrite {
         key: Key::from("absurd"),

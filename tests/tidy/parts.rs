@@ -36,7 +36,6 @@ const SERVER: &[&str] = &[
     "redis",
     "measure",
     "node",
-    "compat",
     "cluster",
 ];
 

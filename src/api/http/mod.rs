@@ -72,9 +72,6 @@ pub(crate) use dashboard::{Comparer, Progress};
 pub(crate) use mounted::MountedDashboard;
 pub use routes::{HEADER, WITHIN_MAX};
 
-#[deprecated(note = "renamed to `HttpListener`")]
-pub use HttpListener as HttpDoor;
-
 /// The settings of an HTTP listener.
 #[derive(Debug, Clone, Copy)]
 pub struct HttpSettings {
@@ -96,11 +93,6 @@ pub struct HttpListener {
     /// The task that owns the listening socket.
     accept_task: task::JoinHandle<()>,
 }
-
-// These two traits are part of the released API. The handle only reads its address and asks the listener to close, so a
-// caller's panic cannot leave it half changed.
-impl std::panic::UnwindSafe for HttpListener {}
-impl std::panic::RefUnwindSafe for HttpListener {}
 
 impl HttpListener {
     /// Opens the listener at `address`, with the default settings.

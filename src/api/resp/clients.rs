@@ -24,9 +24,6 @@ use crate::net::wait;
 use crate::protocol::command::operation::Answer;
 use crate::protocol::model::database::Database;
 
-#[deprecated(note = "renamed to `ClientHandle`")]
-pub use ClientHandle as Card;
-
 /// The maximum length of a client's name or library name. It exceeds what any library sends, yet 10,000 names take only
 /// megabytes. Redis has no limit.
 pub const NAME_BYTES_MAX: usize = 256;

@@ -26,7 +26,7 @@ use crate::protocol::command::change::Changes;
 use crate::protocol::command::operation::Answer;
 use crate::protocol::wire::message::Published;
 use crate::protocol::wire::outcome::{Outcome, Token};
-use crate::server::Holder;
+use crate::server::rpc::member::Holder;
 use crate::system::ClientFile;
 
 /// Identifies a connection by its event loop, its index in that loop, and its client id. Indexes are reused, but client

@@ -33,8 +33,8 @@ use super::timing::Stopwatch;
 use super::tls::TlsSession;
 use super::waiting::BlockingCommand;
 use crate::protocol::wire::outcome::{Outcome, Token};
-use crate::server::Position;
 use crate::server::requests::batch::Batch;
+use crate::storage::Position;
 use crate::system::ClientFile;
 use crate::task;
 

@@ -41,9 +41,9 @@ use super::session::Wait;
 use super::shared::Shared;
 use crate::net::{Cork, pressure};
 use crate::protocol::wire::outcome::{Outcome, Token};
-use crate::server::Position;
 use crate::server::requests::batch::Batch;
 use crate::server::requests::locks::{EventThread, OwnReplicas};
+use crate::storage::Position;
 use crate::task;
 
 mod accepting;

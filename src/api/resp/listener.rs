@@ -35,9 +35,6 @@ use crate::system::ExtraFiles;
 
 pub use super::shared::{Counters, Shared};
 
-#[deprecated(note = "renamed to `RespListener`")]
-pub use RespListener as Door;
-
 /// The file descriptors of an event loop: its poll, the clone that registers sockets, and its waker.
 const FILES_PER_LOOP: usize = 3;
 

@@ -97,6 +97,3 @@ mod tools;
 mod waiting;
 pub(crate) mod watch;
 mod write_id;
-
-#[deprecated(note = "renamed to `listener`")]
-pub use listener as door;

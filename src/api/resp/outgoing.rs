@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use super::reply::{DeferredReply, Replies};
 use super::retry::{PipelineRemainder, RetryGuard};
 use crate::protocol::wire::outcome::{Outcome, Token};
-use crate::server::Position;
+use crate::storage::Position;
 
 /// With this many barriers, no more of the client's requests are executed.
 const BARRIERS_MAX: usize = 1_024;

@@ -25,10 +25,11 @@ use super::waiting::BlockedClients;
 use crate::lock::Mutex;
 use crate::protocol::command::operation::Answer;
 use crate::protocol::wire::outcome::Outcome;
+use crate::server::host::pending::Answers;
 use crate::server::redis::RedisListener;
 use crate::server::rpc::probe;
 use crate::server::rpc::redis::{SubscriptionQuery, Tally};
-use crate::server::{Answers, Listener, Node};
+use crate::server::{Listener, Node};
 use crate::task;
 
 /// The running `quorumor watch` tasks, by channel name. Each `SSUBSCRIBE` to a channel is passed to its task, as a

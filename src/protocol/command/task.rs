@@ -483,7 +483,7 @@ impl<'a> Task<'a> {
         origin: Origin,
         is_out_of_memory: bool,
     ) -> Execution<'s> {
-        let mut cx = Execution::new(store.reader(), Some(store), moment, mode, origin.into());
+        let mut cx = Execution::new(store.reader(), Some(store), moment, mode, origin);
         cx.context = Context { is_full: is_out_of_memory || self.context.is_full, ..self.context };
         cx.rules = MergeRules::at(self.context.level, None);
         cx.enable_event_hints();
@@ -503,7 +503,7 @@ impl<'a> Task<'a> {
             return None;
         }
         // Pass `Mode::Strong` to skip the `refusal_text` check. The origin is never used, because nothing is written.
-        let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0).into());
+        let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0));
         cx.context = self.context;
         // The extent is how much of a key the command touches at most.
         let extent = || match &self.step {
@@ -523,8 +523,7 @@ impl<'a> Task<'a> {
 
     /// Executes the task as a read of `store`. The caller discards any cells that it would write.
     pub(crate) fn read_store(&self, store: &Store, moment: Moment) -> TaskResult {
-        let mut cx =
-            Execution::new(store.reader(), Some(store), moment, Mode::Strong, Origin(0).into());
+        let mut cx = Execution::new(store.reader(), Some(store), moment, Mode::Strong, Origin(0));
         // No other replica has to reproduce the result, so the latest level is safe.
         cx.context = Context { level: Some(LEVEL_MAX), ..self.context };
         cx.enable_event_hints();

@@ -48,11 +48,6 @@ pub(crate) use crate::protocol::wire::declaration::{Declaration, Site};
 use crate::protocol::wire::level::DeclaredLevels;
 use majority::Rest;
 
-#[deprecated(note = "renamed to `Clearance`")]
-pub use Clearance as Standing;
-#[deprecated(note = "renamed to `Handshake`")]
-pub use Handshake as Greet;
-
 /// The key of the roster.
 const ROSTER_KEY: &[u8] = cell::RESERVED_PREFIX;
 

@@ -20,7 +20,7 @@ pub struct Digest(pub VersionVector);
 impl DigestHash {
     /// Returns the hash of `vector`. Its numbers are hashed as one buffer, which takes a fraction of the time of
     /// hashing them one by one.
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn of(vector: &VersionVector) -> Self {
         // Each origin and each range adds two numbers.
         let number_count = 2 * vector.len() + 2 * vector.ranges();

@@ -203,7 +203,7 @@ impl LinkState {
 
     /// Decides the fate of a packet of `bytes` handed to the link at `now`, counted from the start of the run, drawing
     /// from `rng`. `now` must not run backwards.
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn fate(&mut self, now: Duration, bytes: usize, rng: &mut fastrand::Rng) -> Fate {
         let link = &*self.link;
         if link.is_cut(now) {

@@ -21,9 +21,6 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Conflict, Event};
 
-#[deprecated(note = "renamed to `Winner`")]
-pub use Winner as Standing;
-
 /// How many recent conflicts are kept for queries.
 const CONFLICTS_MAX: usize = 1_024;
 

@@ -62,7 +62,7 @@ impl Reader {
     /// Runs `read` so that it sees each write of another thread either completely or not at all. Returns [`None`] if a
     /// write of several cells overlapped with it.
     #[inline]
-    pub fn undivided<T>(&self, read: impl FnOnce(&Self) -> T) -> Option<T> {
+    pub(crate) fn undivided<T>(&self, read: impl FnOnce(&Self) -> T) -> Option<T> {
         self.map.yield_to_writer();
         let before = self.map.changes.write_count();
         let result = before.is_multiple_of(2).then(|| read(self));
@@ -97,7 +97,7 @@ impl Reader {
     /// `read` runs while part of the map is locked, so it should only copy the bytes, and must not call the store. A
     /// write may happen between two calls.
     #[inline]
-    pub fn text<T>(&self, key: &[u8], now: WallTime, read: impl FnOnce(Text<'_>) -> T) -> T {
+    pub(crate) fn text<T>(&self, key: &[u8], now: WallTime, read: impl FnOnce(Text<'_>) -> T) -> T {
         let is_limited = false;
         self.text_limited(&Limit::new(is_limited), key, now, read)
     }
@@ -164,7 +164,7 @@ impl Reader {
     /// Returns the `WATCH` hash of `key` at this replica, which changes whenever its visible cells do. In strong mode
     /// this replica may be behind the log. To get the log's hash, use
     /// [`Keys::Versions`](crate::protocol::command::operation::Keys::Versions).
-    pub fn version(&self, key: &[u8], now: WallTime) -> Version {
+    pub(crate) fn version(&self, key: &[u8], now: WallTime) -> Version {
         Version(
             VisibleKey::of(
                 self.map.get_unless_flushed(key).as_ref().map(ReadGuard::view).as_ref(),

@@ -82,7 +82,7 @@ pub use crate::protocol::wire::ledger::{InitialConfig, VOTERS_MAX};
 pub use crate::protocol::wire::orphan::Orphan;
 pub use crate::protocol::wire::outcome::Refusal;
 pub use crate::protocol::wire::strong_message::Knows;
-pub use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage, Vote};
+pub use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 pub use crate::protocol::wire::switch::Start;
 pub use crate::protocol::wire::switch::{SwitchOrder, Switched};
 pub(crate) use generation::{BackupSource, RecoveryPlan, RecoveryRefused};
@@ -92,11 +92,6 @@ pub use log::{LogRecords, StrongStatus, VoterStatus};
 pub(crate) use recall::is_consensus;
 pub(crate) use restoring::RestoreBatch;
 pub use service::Posture;
-
-#[deprecated(note = "renamed to `InitialConfig`")]
-pub use InitialConfig as Charter;
-#[deprecated(note = "renamed to `StrongMessage`")]
-pub use StrongMessage as Word;
 
 /// The poll interval for pending work: a fraction of the delay that a client would notice.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);

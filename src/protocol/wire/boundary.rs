@@ -242,8 +242,6 @@ pub struct Output {
     pub reply: Vec<(Token, Reply)>,
     /// When the caller should deliver [`Input::Wake`]. Replaces any previously requested time.
     pub wake: Option<Time>,
-    /// Unused; kept for programs written against 0.1.0.
-    pub unsaid: Option<u64>,
     /// Set by the caller, to let the shard hold back pushes for batching. The caller thereby promises to call
     /// `Shard::finish` again when they are due, at the time that `Shard::speaks_at` returns.
     pub comes_back: bool,
@@ -306,7 +304,6 @@ impl Output {
         self.reply.clear();
         self.events.clear();
         self.wake = None;
-        self.unsaid = None;
         self.comes_back = false;
     }
 }

@@ -57,11 +57,6 @@ pub fn encode_into(envelope: &Envelope, bytes: &mut Vec<u8>) {
     bytes[..CHECKSUM_BYTES].copy_from_slice(&checksum);
 }
 
-/// Returns the length of the frame that [`encode`] produces.
-pub fn encoded_bytes(envelope: &Envelope) -> usize {
-    encode(envelope).len()
-}
-
 /// Decodes the message in a frame.
 ///
 /// # Errors

@@ -17,9 +17,6 @@ use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::stamp::{Dot, Lamport, Stamp};
 
-#[deprecated(note = "renamed to `ProtocolViolation`")]
-pub use ProtocolViolation as Misdeed;
-
 /// Something that happened in a shard.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Event {
@@ -116,28 +113,6 @@ pub enum Event {
     },
     /// A resync has stopped fetching the full copy from its current peer, and looks for another.
     Refilling,
-    /// Never emitted; kept for compatibility. Earlier releases gave a node's writes new stamps after a resync.
-    Rewritten {
-        /// The write's old stamp.
-        of: Stamp,
-        /// The write's new stamp.
-        stamp: Stamp,
-        /// The new dot of its last cell.
-        dot: Dot,
-        /// The keys of its cells, in their order.
-        keys: Vec<Key>,
-    },
-    /// Never emitted; kept for compatibility. Earlier releases repeated a node's deletes after a resync.
-    Redeleted {
-        /// The key.
-        key: Key,
-        /// The stamp of the deleted version.
-        of: Stamp,
-        /// The stamp of the deletion.
-        stamp: Stamp,
-        /// The dot of the tombstone.
-        dot: Dot,
-    },
     /// This node has joined a peer's full copy with its own data.
     Rebuilt {
         /// How many cells of clients' keys this node has kept that the peer had not seen.
@@ -212,13 +187,6 @@ pub enum ProtocolViolation {
         /// The offending dot.
         dot: Dot,
     },
-    /// The peer belongs to another group of voters, and both groups have been in strong mode. Never emitted, and kept
-    /// for compatibility: such a peer stays linked, and exchanges only handshakes.
-    #[error(
-        "two clusters that have both been in strong mode cannot merge; give one of the two \
-         another name, or empty data directories"
-    )]
-    Stranger,
     /// A version vector with more origins than a correct one can have.
     #[error("it claims to hold writes of {origins} origins")]
     Crowd {

@@ -19,9 +19,6 @@ use crate::protocol::store::Fingerprint;
 
 pub use super::chunk::ExchangeId;
 
-#[deprecated(note = "renamed to `Interest`")]
-pub use Interest as Wish;
-
 /// The highest wire level of this build. A level covers the message format and how voters execute a log entry;
 /// `docs/formats.md` says when it changes.
 pub const WIRE_VERSION: u8 = crate::protocol::model::level::LEVEL_MAX;

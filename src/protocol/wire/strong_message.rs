@@ -59,13 +59,6 @@ pub enum StrongMessage {
         /// The opaque payload.
         bytes: Bytes,
     },
-    /// Never sent, and refused; kept for programs written against 0.1.0.
-    Voted {
-        /// The sender, and the number of the last record that it has made durable.
-        from: (Voter, u64),
-        /// The vote.
-        vote: Vote,
-    },
     /// Reports the sender's progress, periodically while it changes. Resent if lost.
     Applied {
         /// The sender, and the number of the last record that it has made durable.
@@ -235,7 +228,6 @@ impl StrongMessage {
             Self::Found { .. }
             | Self::Founded { .. }
             | Self::Applied { .. }
-            | Self::Voted { .. }
             | Self::Ask { .. }
             | Self::Mark { .. }
             | Self::Unfound { .. }
@@ -250,7 +242,6 @@ impl StrongMessage {
 impl fmt::Display for StrongMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Voted { vote, .. } => write!(f, "voted on slot {}", vote.slot),
             Self::Core { from: (voter, _), applied, bytes, .. } => write!(
                 f,
                 "{} bytes of the log from voter {}, which has applied {applied} slots",
@@ -355,13 +346,6 @@ pub enum StrongEvent {
         /// The new members.
         nodes: Vec<NodeId>,
     },
-}
-
-/// The payload of [`StrongMessage::Voted`], which is never sent.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Vote {
-    slot: u64,
-    proposal: (Voter, u64, u64),
 }
 
 /// The strong-mode part of a handshake: the sender's view of its group, the mode and its generation.

@@ -9,7 +9,8 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::change::Changes;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::time::Time;
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::store::Reader;
 use crate::protocol::wire::message::Published;
 use crate::server::admin::backup::{Backup, BackupRefused, BeginBackupError, Restore};
 use crate::server::admin::levels::WireStatus;
@@ -23,6 +24,8 @@ use crate::server::config::NodeConfig;
 use crate::server::host::counters::MessageCount;
 use crate::server::host::listeners::Listener;
 use crate::server::host::stopping::GaveWay;
+use crate::server::host::wall;
+use crate::server::replica::guard::ShardGuard;
 use crate::server::replica::queries::Agreement;
 use crate::storage::Stopped;
 
@@ -38,7 +41,7 @@ impl Node {
     }
 
     /// Returns the node's configuration.
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn config(&self) -> &NodeConfig {
         &self.host().config
     }
@@ -55,7 +58,7 @@ impl Node {
     }
 
     /// Returns the time on the node's monotonic clock.
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn now(&self) -> Time {
         self.host().now()
     }
@@ -74,6 +77,43 @@ impl Node {
     /// Returns how many messages and bytes the node has sent, by kind.
     pub fn sent(&self) -> Vec<MessageCount> {
         self.host().sent.counts()
+    }
+
+    /// Returns the string at `key` in this node's memory.
+    ///
+    /// **The result may be stale, even in strong mode**, and keys may be missing while the node loads. A partitioned
+    /// node finds only the keys of its own replicas. [`Client::get`](crate::Client::get) follows the cluster's mode.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
+        let (key, now) = (key.as_ref(), wall());
+        let replica = self.replicas().of_key(key)?;
+        // `read` also passes a limit on the work to do without the shard's lock. Ignore it, because exceeding it would
+        // take that lock for a large value, and a listener's callback may call this while it already has the lock.
+        replica.read(key, |reader, _| reader.string(key, now, |value| value.map(<[u8]>::to_vec)))
+    }
+
+    /// Reads at one instant, so that no write is seen in part. `read` may be called more than once.
+    ///
+    /// **The read is local and may be stale, even in strong mode.** See [`Node::get`]. A partitioned node reads its
+    /// control shard, which has no user keys.
+    #[inline]
+    pub fn read<T>(&self, mut read: impl FnMut(&Reader) -> T) -> T {
+        let home = self.home();
+        // Try without the lock first. `undivided` returns `None` if a write of several cells overlapped with the read.
+        home.reader.undivided(&mut read).unwrap_or_else(|| {
+            let _guard = home.lock();
+            read(&home.reader)
+        })
+    }
+
+    /// Returns the time against which TTLs are checked, for the methods of [`Reader`].
+    pub fn wall(&self) -> WallTime {
+        wall()
+    }
+
+    /// Locks the home shard: the only one, or the control shard.
+    #[doc(hidden)]
+    pub fn enter(&self) -> ShardGuard<'_> {
+        self.home().lock()
     }
 
     /// Whether the node is closed. Local reads still work then.
@@ -171,7 +211,7 @@ impl Node {
 
     /// Whether strong mode is stuck on a member that has left or was retired. That member still counts as a voter, and
     /// too few voters are up to remove it.
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn needs_who_is_gone(&self) -> bool {
         ready::is_blocked_by_departed_voter(self.admin())
     }
@@ -302,7 +342,7 @@ impl Node {
     /// Subscribes to published messages and, after [`Node::hear_changes`], to local changes of keys.
     ///
     /// The callbacks run on any thread, under a lock, and must not block.
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn listen(
         &self,
         published: impl Fn(Vec<Published>) + Send + Sync + 'static,
@@ -312,7 +352,7 @@ impl Node {
     }
 
     /// Turns a listener's notifications of key changes on or off.
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn hear_changes(&self, listener: &Listener, enabled: bool) {
         listener.set_wants_changes(enabled);
         self.replicas().update_change_events(enabled);
@@ -322,7 +362,7 @@ impl Node {
     ///
     /// A message longer than [`PUBLISHED_BYTES_MAX`](crate::protocol::message::PUBLISHED_BYTES_MAX) is delivered only
     /// locally.
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn publish(&self, messages: Vec<Published>, except: Option<&Arc<Listener>>) {
         self.requests().publish(&messages, except);
     }

@@ -76,8 +76,12 @@ fn a_deferred_reply_waits_for_the_disk() {
         let (home, (sender, receiver)) = (node.home(), mpsc::channel());
         // Each reply is sent here together with the journal's durable position at the time of its delivery.
         let journal = home.durable.as_ref().unwrap().journal.unguarded();
-        let on_reply = move |_, reply| sender.send((reply, journal.durable())).unwrap();
-        let answers = node.answers(on_reply, std::task::Waker::noop().clone());
+        let on_reply =
+            move |_, outcome| sender.send((Reply::from(outcome), journal.durable())).unwrap();
+        let answers = node
+            .host()
+            .pending
+            .register_handler(Box::new(on_reply), std::task::Waker::noop().clone());
         for _ in 0..100 {
             let before = home.durable.as_ref().unwrap().journal.appended();
             // Write, and queue the outcome as the deferred reply to a request.
@@ -168,13 +172,13 @@ fn agreement_requires_a_live_peer() {
     assert!(!async_std::task::block_on(first.agreement(Instant::now())).is_unanimous());
 }
 
-/// A program may call `is_loading` and `is_filling` (whether the node is resyncing) while it holds the shard's lock.
+/// Whether a node is loading or resyncing can be read while the shard's lock is held.
 #[test]
 fn loading_and_resyncing_are_read_without_the_lock() {
     let (node, _peer) = start_pair();
     let (answers, answered) = mpsc::channel();
     let (guard, caller) = (node.enter(), node.clone());
-    std::thread::spawn(move || answers.send((caller.is_loading(), caller.is_filling())));
+    std::thread::spawn(move || answers.send((caller.is_loading(), caller.home().is_resyncing())));
     assert!(
         answered.recv_timeout(Duration::from_secs(10)).is_ok(),
         "the calls wait for the shard's lock"
@@ -228,7 +232,7 @@ fn a_voter_with_a_stalled_disk_bounds_its_queue_and_catches_up() {
         nodes.sort_by_key(is_primary);
         // Block that node's sync thread until `resume` is dropped.
         let (resume, resumed) = async_std::channel::bounded::<()>(1);
-        let _stall = nodes[0].when_journaled(move || {
+        let _stall = nodes[0].home().when_journaled(move || {
             if std::thread::current().name() == Some("journal-sync") {
                 let _ = resumed.recv_blocking();
             }

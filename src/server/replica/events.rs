@@ -210,8 +210,6 @@ impl EventLog {
                 self.log(level, format_args!("starting a resync: {why}"));
             }
             Event::Refilling => replica_log!(self, Info, "resyncing from another peer"),
-            // These are never emitted.
-            Event::Rewritten { .. } | Event::Redeleted { .. } => {}
             Event::Rebuilt { kept: 0 } => replica_log!(self, Info, "resync complete"),
             Event::Rebuilt { kept } => {
                 replica_log!(

@@ -148,15 +148,15 @@ pub enum PeerError {
 
 /// Whether one member holds a write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holder {
+pub(crate) struct Holder {
     /// The member.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
     /// Its name.
-    pub name: String,
+    pub(crate) name: String,
     /// Whether it holds the write and all earlier ones of the same origin; `None` if it did not answer.
-    pub holds: Option<bool>,
+    pub(crate) holds: Option<bool>,
     /// How long its answer took; `None` for the querying node, and without an answer.
-    pub after: Option<Duration>,
+    pub(crate) after: Option<Duration>,
 }
 
 /// A key as one member stores it. Even in strong mode, it is read locally and not through the log.

@@ -125,7 +125,6 @@ fn a_topology_bridges_nodes_that_are_down_or_lack_the_shard() {
 
 #[test]
 fn tombstones_are_collected_along_the_edges_of_a_profile() {
-    use quorumor::protocol::operation::{Expiry, Keys, Operation, Text, When, Word};
     use quorumor::protocol::profile::Profile;
     use quorumor::server::{Cluster, LocalOptions};
 
@@ -140,17 +139,10 @@ fn tombstones_are_collected_along_the_edges_of_a_profile() {
         };
         eventually("all nodes", || cluster.nodes().iter().all(is_so).then_some(()));
     };
-    async_std::task::block_on(cluster.nodes()[0].execute(&Operation::Text(Text::Set {
-        key: Word(b"k"),
-        value: Word(b"v"),
-        expiry: Expiry::None,
-        when: When::Always,
-        get: false,
-    })));
+    let client = |at: usize| crate::common::client_of(&cluster.nodes()[at]);
+    async_std::task::block_on(client(0).set("k", "v")).unwrap();
     all(|keys, _| keys == 1);
-    async_std::task::block_on(
-        cluster.nodes()[2].execute(&Operation::Keys(Keys::Delete(vec![Word(b"k")]))),
-    );
+    async_std::task::block_on(client(2).delete("k")).unwrap();
     all(|keys, tombstones| keys + tombstones == 0);
 }
 

@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 
-use quorumor::api::http::HttpDoor;
+use quorumor::api::http::HttpListener;
 use quorumor::net::{NodeIdentity, Secret};
 use quorumor::server::{Node, NodeConfig};
 
@@ -124,10 +124,10 @@ fn an_embedded_write_is_sampled_when_a_round_brings_it() {
             config.eager = false;
             nodes.push(Node::start(config).await.expect("a node"));
         }
-        nodes[0].meet(1, None).await;
+        eventually("a link", || nodes[0].enter().shard().peers().next());
         let address = ([127, 0, 0, 1], 0).into();
-        let http = HttpDoor::open(nodes[0].clone(), address).await.expect("a free port");
-        nodes[0].set("key", "value").await.expect("a write");
+        let http = HttpListener::open(nodes[0].clone(), address).await.expect("a free port");
+        common::client_of(&nodes[0]).set("key", "value").await.expect("a write");
         eventually("a sample", || {
             let metrics = common::http_get(http.address(), "/metrics");
             metrics.contains(&format!("\n{SAMPLES} 1\n")).then_some(())

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use quorumor::protocol::operation::{Operation, Text, Word};
-use quorumor::server::{Cluster, PeerError, WriteError};
+use quorumor::protocol::operation::{Argument, Operation, Text};
+use quorumor::server::{Cluster, PeerError};
 use quorumor::{Builder, Change, Db, Error, Mode};
 
 use crate::common::{PATIENCE, eventually};
@@ -93,7 +93,7 @@ fn scans_span_shards_and_a_lost_shard_is_an_error() {
             found.extend(page);
         }
         assert_eq!(found, keys);
-        let operations = keys.iter().map(|key| Operation::Text(Text::Get(Word(key)))).collect();
+        let operations = keys.iter().map(|key| Operation::Text(Text::Get(Argument(key)))).collect();
         let batch = Operation::Batch { watched: Vec::new(), operations };
         assert!(
             matches!(db.execute(&batch).await, Err(Error::Invalid(it)) if it.starts_with("CROSSSLOT"))
@@ -105,10 +105,10 @@ fn scans_span_shards_and_a_lost_shard_is_an_error() {
             Err(Error::Unavailable(text)) => is_down(&text).then_some(()),
             other => panic!("{other:?}"),
         });
-        let written = db.node().set(lost, "2").await;
-        assert!(matches!(&written, Err(WriteError::Unwritable(it)) if is_down(it)), "{written:?}");
+        let written = db.set(lost, "2").await;
+        assert!(matches!(&written, Err(Error::Unavailable(it)) if is_down(it)), "{written:?}");
         let (cluster, get) =
-            (Cluster::of(db.node().clone()), Operation::Text(Text::Get(Word(lost))));
+            (Cluster::of(db.node().clone()), Operation::Text(Text::Get(Argument(lost))));
         let read = cluster.execute_at(db.node().id(), &get).await;
         assert!(matches!(&read, Err(PeerError::Refused(it)) if is_down(it)), "{read:?}");
     }));

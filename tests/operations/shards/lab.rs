@@ -5,13 +5,12 @@ use std::fs;
 use async_std::task;
 use quorumor::lab::placement::Placement;
 use quorumor::net::{NodeIdentity, Secret};
-use quorumor::protocol::boundary::Reply;
-use quorumor::protocol::operation::{Expiry, Mode, Operation, Text, When, Word};
+use quorumor::protocol::operation::Mode;
 use quorumor::server::{Layout, Node, NodeConfig, StartOptions};
 use serde_json::Value;
 
 use crate::common::fleet::Fleet;
-use crate::common::{eventually, finish, quorumor};
+use crate::common::{client_of, eventually, finish, quorumor};
 
 const KEYS: usize = 60;
 
@@ -121,14 +120,8 @@ fn start(mode: Mode, layout: Layout) -> Vec<Node> {
 /// Writes every key through `node`, and counts the acknowledgements.
 fn writable(node: &Node) -> usize {
     let write = |number| {
-        let (node, key) = (node.clone(), format!("key:{number}"));
-        task::spawn(async move {
-            let (key, value) = (Word(key.as_bytes()), Word(b"value"));
-            let set =
-                Text::Set { key, value, expiry: Expiry::None, when: When::Always, get: false };
-            let reply = node.execute(&Operation::Text(set)).await;
-            matches!(reply, Reply::Operated { written: Some(_), .. })
-        })
+        let (client, key) = (client_of(node), format!("key:{number}"));
+        task::spawn(async move { client.set(key, "value").await.is_ok() })
     };
     let writes: Vec<_> = (0..KEYS).map(write).collect();
     writes.into_iter().map(task::block_on).filter(|is_written| *is_written).count()

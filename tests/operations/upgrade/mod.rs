@@ -131,8 +131,9 @@ impl Cluster {
             if is_over.load(Ordering::SeqCst) {
                 return;
             } else if let Some(node) = node {
+                let client = crate::common::client_of(&node);
                 let write =
-                    async_std::future::timeout(Duration::from_secs(1), node.set(&key, &key));
+                    async_std::future::timeout(Duration::from_secs(1), client.set(&key, &key));
                 if let Ok(Ok(_)) = write.await {
                     self.acknowledged.lock().unwrap().push(key);
                 }

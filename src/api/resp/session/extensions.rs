@@ -18,9 +18,10 @@ use crate::protocol::model::id::ShardId;
 use crate::protocol::shard::Shard;
 use crate::protocol::state::why::{Loser, Why, Winner, Writer};
 use crate::protocol::wire::outcome::Written;
+use crate::server::Node;
 use crate::server::requests::Requests;
 use crate::server::requests::batch::Batch;
-use crate::server::{Holder, Node};
+use crate::server::rpc::member::Holder;
 
 /// How long `QUORUMOR.TRACE` waits for the answers of peers: many round trips on any link.
 const TRACE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -54,7 +54,7 @@ fn a_full_journal_queue_holds_writes_but_not_reads_or_deletes() {
     // Fill the journal's queue, whose limit is 8 MiB under this memory limit. A node is *crowded* when its disk is so
     // far behind that clients should wait.
     node.enter().set(b"large", &vec![0; 9 << 20]);
-    assert!(node.is_crowded());
+    assert!(node.home().is_disk_behind());
     writer.send("SET k 2\r\n");
     for _ in 0..10 {
         other.check("GET k", "$1\r\n1\r\n");
@@ -83,7 +83,7 @@ fn a_delta_resumes_after_a_disk_stall() {
     }
     let stall = stall_disk(&node);
     node.dial(source.address());
-    wait_until("a full queue", || node.is_crowded());
+    wait_until("a full queue", || node.home().is_disk_behind());
     // Give the delta chunks in flight time to arrive.
     std::thread::sleep(Duration::from_millis(500));
     // The node has stopped well short of all keys.
@@ -99,7 +99,7 @@ fn a_delta_resumes_after_a_disk_stall() {
 fn stall_disk(node: &Node) -> impl Sized + use<> {
     let (resume, resumed) = async_std::channel::bounded::<()>(1);
     let (stalled, stalls) = std::sync::mpsc::channel();
-    let hook = node.when_journaled(move || {
+    let hook = node.home().when_journaled(move || {
         if std::thread::current().name() == Some("journal-sync") {
             let _ = (stalled.send(()), resumed.recv_blocking());
         }

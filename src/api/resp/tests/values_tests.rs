@@ -187,7 +187,7 @@ fn a_get_never_sees_half_of_a_write() {
     let writer = std::thread::spawn(move || {
         for _ in 0..WRITES {
             node.enter().set(b"key", b"v");
-            node.enter().delete(&[b"key"]);
+            node.enter().request(crate::protocol::wire::boundary::Request::Delete(&[b"key"]));
         }
     });
     let mut client = Client::connect(&listener);

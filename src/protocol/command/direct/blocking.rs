@@ -41,7 +41,7 @@ impl<'a> DryRun<'a> {
             Some(store),
             Moment { wall, dice: 0 },
             Mode::Strong,
-            Origin(0).into(),
+            Origin(0),
         );
         cx.context.may_block = true;
         // Staging lets reads see the writes of the earlier commands.

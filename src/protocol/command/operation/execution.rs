@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use super::clock_doubt::ClockDoubt;
 use super::random::StableRng;
 use super::staging::Staging;
-use super::{Answer, MergeRules, Mode, Moment, Refused, Writer};
+use super::{Answer, MergeRules, Mode, Moment, Refused};
 use crate::protocol::command::change;
 use crate::protocol::command::context::{Context, Effects};
 use crate::protocol::model::cell::{CellWrite, Cells, Content, Field, Key, RESERVED_PREFIX, Seen};
@@ -61,7 +61,7 @@ pub(in crate::protocol::command) struct Execution<'a> {
     now: WallTime,
     random: StableRng,
     mode: Mode,
-    writer: Writer,
+    writer: Origin,
     /// The cells that the task has written so far, in order.
     cells: Cells,
     /// The total size of the values in `cells`, and of the names in `missed_deletes`.
@@ -97,7 +97,7 @@ impl<'a> Execution<'a> {
         store: Option<&'a Store>,
         moment: Moment,
         mode: Mode,
-        writer: Writer,
+        writer: Origin,
     ) -> Self {
         Self {
             context: Context::default(),
@@ -183,7 +183,7 @@ impl<'a> Execution<'a> {
 
     /// Returns the origin under which the task writes.
     pub(in crate::protocol::command) fn origin(&self) -> Origin {
-        self.writer.origin
+        self.writer
     }
 
     /// Returns the time at which the task executes.

@@ -28,7 +28,7 @@
 //! Each data type has a file with its operations, which read and write through `execution`. Command names and options
 //! are parsed elsewhere, in `parse`.
 //!
-//! The public names here are released and cannot change. These are the less obvious ones:
+//! These are the less obvious names:
 //!
 //! | Name | Meaning |
 //! |---|---|
@@ -73,7 +73,6 @@ use serde::{Deserialize, Serialize};
 use crate::msgpack;
 use crate::protocol::model::cell::Cells;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Reader, Store};
 
@@ -95,9 +94,6 @@ pub use part::Part;
 pub use sets::{Combine, Sets};
 pub use sorted::{By, Name, Score, Sorted, Toward};
 pub use text::{Expiry, Text, When};
-
-#[deprecated(note = "renamed to `Argument`")]
-pub use Argument as Word;
 
 /// The longest string that an operation may create. It is a cell's size limit, whereas Redis allows half a gigabyte.
 pub const TEXT_BYTES_MAX: usize = crate::protocol::model::cell::VALUE_BYTES_MAX;
@@ -199,25 +195,6 @@ pub struct Executed {
     pub cells: Cells,
     /// The answer to send to the client once the cells are written.
     pub answer: Answer,
-    /// Unused, and always `None`. It remains so that programs written against 0.1.0 compile.
-    pub stands: Option<(Stamp, Dot)>,
-    /// Unused, and always `false`. It remains so that programs written against 0.1.0 compile.
-    pub renews: bool,
-}
-
-/// The writer of an operation's cells.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Writer {
-    /// This node's origin in eventual mode, the log's in strong mode.
-    pub origin: Origin,
-    /// Ignored. It remains so that programs written against 0.1.0 compile.
-    pub unsaid: u64,
-}
-
-impl From<Origin> for Writer {
-    fn from(origin: Origin) -> Self {
-        Self { origin, unsaid: u64::MAX }
-    }
 }
 
 /// An error in decoding an operation.
@@ -385,7 +362,7 @@ impl<'a> Operation<'a> {
     ///
     /// # Errors
     /// If the bytes are not exactly one operation. Memory is allocated only for data that is actually present.
-    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+    #[doc(hidden)]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         if let Some((key, value)) = Self::decode_plain_set(bytes) {
             return Ok(Self::set(key, value, Expiry::None));
@@ -414,12 +391,12 @@ pub fn execute(
     operation: &Operation<'_>,
     moment: Moment,
     mode: Mode,
-    writer: Writer,
+    writer: Origin,
 ) -> Executed {
     let mut cx = Execution::new(store.reader(), Some(store), moment, mode, writer);
     let answer = perform(&mut cx, operation);
     let (cells, answer) = cx.finish(answer);
-    Executed { cells, answer, stands: None, renews: false }
+    Executed { cells, answer }
 }
 
 /// Executes a read without the shard's lock. Returns [`None`] for a write, and for a read that needs more than the keys
@@ -429,14 +406,14 @@ pub fn read(reader: &Reader, operation: &Operation<'_>, moment: Moment) -> Optio
         return None;
     }
     // Pass `Mode::Strong` to skip the `needs_order` check. The origin is never used, because nothing is written.
-    let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0).into());
+    let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0));
     Some(perform(&mut cx, operation))
 }
 
 /// Executes an operation as a dry run: returns the answer that it would get in strong mode, and discards its cells.
 pub fn look(store: &Store, operation: &Operation<'_>, moment: Moment) -> Answer {
     let read = read(store.reader(), operation, moment);
-    read.unwrap_or_else(|| execute(store, operation, moment, Mode::Strong, Origin(0).into()).answer)
+    read.unwrap_or_else(|| execute(store, operation, moment, Mode::Strong, Origin(0)).answer)
 }
 
 /// Executes an operation, unless it needs strong mode and the mode is eventual.

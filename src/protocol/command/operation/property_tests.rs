@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::Intervals;
 use crate::protocol::shard::Shard;

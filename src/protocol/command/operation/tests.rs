@@ -25,7 +25,7 @@ impl SingleWriter {
         let moment = Moment { wall: WallTime(wall), dice: 7 };
         let bytes = operation.into().encode();
         let operation = Operation::decode(&bytes).unwrap();
-        let executed = execute(&self.store, &operation, moment, self.mode, Origin(1).into());
+        let executed = execute(&self.store, &operation, moment, self.mode, Origin(1));
         let first_seq = self.lamport + 1;
         self.lamport += executed.cells.len() as u64;
         let lamport = Lamport(self.lamport);

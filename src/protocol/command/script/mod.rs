@@ -105,8 +105,7 @@ pub(crate) fn self_test_hash() -> u64 {
     let invocation =
         Invocation { sha, code, keys, arguments, is_read_only: true, allows_oom: false };
     let (store, moment) = (Store::new(0), Moment { wall: WallTime(0), dice: 0 });
-    let mut cx =
-        Execution::new(store.reader(), Some(&store), moment, Mode::Strong, Origin(0).into());
+    let mut cx = Execution::new(store.reader(), Some(&store), moment, Mode::Strong, Origin(0));
     match runtime::run_self_test(&mut cx, &invocation) {
         Some((Answer::Bulk(text), bytes, work)) => {
             XxHash3_64::oneshot(&[text, format!(" {bytes} {work}").into_bytes()].concat())

@@ -62,10 +62,8 @@ impl InputHandler<'_> {
                 self.log.record_progress(self.hard_state, voter, last_record, slot);
                 self.log.record_primary(primary);
             }
-            // A report under another node's voter id, or a message that no release sends.
-            StrongMessage::Applied { .. } | StrongMessage::Voted { .. } => {
-                self.state.counters_mut().messages_refused += 1
-            }
+            // A report under another node's voter id.
+            StrongMessage::Applied { .. } => self.state.counters_mut().messages_refused += 1,
             // For a quorum read, the peer asks where this voter's log ends. The reply is a `Mark`, with that position.
             StrongMessage::Ask { to, number } => {
                 self.log.send_mark(self.state, self.now, peer, to, number, self.output)
