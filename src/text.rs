@@ -29,25 +29,12 @@ pub(crate) fn read_bounded(file: File, bytes_max: u64) -> io::Result<Vec<u8>> {
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark. The mark is removed; line endings are kept.
 pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
-    let decoded = match bytes {
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        _ => decode_utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)),
-    };
-    let problem = match decoded {
-        Ok(text) if !text.contains('\0') => return Ok(text),
-        Ok(_) => "the file contains NUL bytes".to_owned(),
-        Err(problem) => problem,
-    };
-    Err(io::Error::new(ErrorKind::InvalidData, format!("{problem}; save it as UTF-8")))
-}
-
-/// Like [`decode`], but falls back to Latin-1. Use it only for files in which a wrong guess of the encoding can affect
-/// nothing but comments and descriptions.
-pub(crate) fn decode_or_latin1(bytes: &[u8]) -> io::Result<String> {
-    match decode(bytes) {
-        Err(_) if !bytes.contains(&0) => Ok(bytes.iter().copied().map(char::from).collect()),
-        decoded => decoded,
+    match encoding_rs::UTF_8.decode(bytes) {
+        (text, _, false) => Ok(text.into_owned()),
+        _ => Err(io::Error::new(
+            ErrorKind::InvalidData,
+            "the file is not valid UTF-8; save it as UTF-8",
+        )),
     }
 }
 
@@ -111,21 +98,6 @@ pub(crate) fn utc_time(milliseconds: u64) -> String {
     const SECONDS_MAX: u64 = 253_402_300_799;
     let since_1970 = std::time::Duration::from_secs((milliseconds / 1_000).min(SECONDS_MAX));
     humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since_1970).to_string()
-}
-
-fn decode_utf8(bytes: &[u8]) -> Result<String, String> {
-    str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let newlines = bytes.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n');
-        format!("line {} is not valid UTF-8", newlines.count() + 1)
-    })
-}
-
-fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks();
-    match char::decode_utf16(pairs.iter().copied().map(to_code_unit)).collect() {
-        Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err("the file is not valid UTF-16".to_owned()),
-    }
 }
 
 /// The port, if the text has the form `PORT` or `:PORT`.

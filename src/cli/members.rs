@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use comfy_table::{Table, presets};
 use futures_lite::future;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -119,18 +120,14 @@ async fn await_leave(node: &Endpoint) -> Result<Value, FetchError> {
 /// Retires each of the members, even if some are refused.
 pub async fn retire(mut args: RetireArgs) -> Exit {
     let address_argument = take_address(&mut args).await;
-    let arguments =
-        args.words.iter().flat_map(|argument| argument.split(',')).filter(|it| !it.is_empty());
-    let members = arguments
-        .map(|it| parse_member(it).map_err(|reason| format!("cannot retire {it:?}: {reason}")));
-    let members = match members.collect::<Result<Vec<_>, _>>() {
-        Ok(members) if members.is_empty() => return Exit::Usage.because("name a member to retire"),
-        Ok(members) => members,
-        Err(reason) => return Exit::Usage.because(reason),
-    };
+    let arguments = args.words.iter().flat_map(|argument| argument.split(','));
+    let members = Vec::from_iter(arguments.filter_map(|it| parse_member(it).ok()));
+    if members.is_empty() {
+        return Exit::Usage.because("name a member to retire");
+    }
     let (mut answers, mut failure, mut last_success) = (Vec::new(), None, Value::Null);
     for name_or_id in &members {
-        let path = format!("/retire?node={name_or_id}");
+        let path = format!("/retire?{}", query_pair("node", name_or_id));
         match fetch(&args.peer.http, Method::POST, &path, Duration::ZERO).await {
             Ok(answer) => {
                 last_success = answer.clone();
@@ -143,8 +140,7 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
             }
             Err(error) => {
                 failure = Some(error.report(&args.peer.http));
-                if let Some(argument) =
-                    address_argument.filter(|argument| parse_member(argument).is_ok())
+                if let Some(argument) = address_argument.filter(|argument| !argument.contains(':'))
                 {
                     eprintln!(
                         "quorumor: {argument} was read as the node's address; if it is a member, \
@@ -187,7 +183,7 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
 async fn take_address(args: &mut RetireArgs) -> Option<String> {
     let [.., before, last] = &args.words[..] else { return None };
     let address = last.parse().ok().filter(|_| !before.ends_with(','))?;
-    if parse_member(last).is_ok() && is_absent(&args.peer.http, last.trim()).await {
+    if !last.contains(':') && is_absent(&args.peer.http, last.trim()).await {
         return None;
     }
     args.peer.override_address(Some(address));
@@ -221,15 +217,14 @@ fn outcome_line(answer: &Value, outcome: &str) -> String {
     format!("{} ({}) {outcome}\n", text_field(answer, "name"), short_id(text_field(answer, "node")))
 }
 
-/// Validates a member's name, id or id prefix for use in a URL query.
-pub(super) fn parse_member(text: &str) -> Result<String, String> {
-    let text = text.trim();
-    let is_url_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    if !text.is_empty() && text.bytes().all(is_url_safe) {
-        Ok(text.to_owned())
-    } else {
-        Err("use the member's id from `quorumor members`".to_owned())
-    }
+/// Trims a member's name, id or id prefix, which must not be empty.
+pub(super) fn parse_member(text: &str) -> Result<String, &'static str> {
+    Some(text.trim().to_owned()).filter(|it| !it.is_empty()).ok_or("name a member")
+}
+
+/// Encodes `NAME=VALUE` for a URL's query.
+pub(super) fn query_pair(name: &str, value: &str) -> String {
+    form_urlencoded::Serializer::new(String::new()).append_pair(name, value).finish()
 }
 
 /// Returns a string field of a JSON object, or `?`.
@@ -263,18 +258,10 @@ pub(super) fn aligned_table<const N: usize>(
     head: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> String {
-    let rows: Vec<_> = [head.map(String::from)].into_iter().chain(rows).collect();
-    let mut widths = [0; N];
-    for row in &rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
-        }
-    }
-    let lines = rows.iter().map(|row| {
-        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned() + "\n"
-    });
-    lines.collect()
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING).set_header(head).add_rows(rows);
+    table.column_iter_mut().for_each(|column| _ = column.set_padding((0, 2)));
+    table.trim_fmt() + "\n"
 }
 
 #[cfg(test)]

@@ -114,7 +114,7 @@ pub async fn run(mut args: ModeArgs) -> Exit {
     }
     let mut path = format!("/mode?to={target_mode}");
     for node in &args.without {
-        path.push_str(&format!("&without={node}"));
+        path.push_str(&format!("&{}", super::members::query_pair("without", node)));
     }
     if let Some(Voters(count)) = args.voters {
         if target_mode == Mode::Eventual {

@@ -392,7 +392,9 @@ pub fn load_profile(name_or_path: &str) -> Result<Profile, NetError> {
     }
     let path = text::expand_home(PathBuf::from(name_or_path));
     let read = || -> io::Result<String> {
-        text::decode_or_latin1(&text::read_bounded(std::fs::File::open(&path)?, PROFILE_BYTES_MAX)?)
+        let bytes = text::read_bounded(std::fs::File::open(&path)?, PROFILE_BYTES_MAX)?;
+        // A profile in another encoding still opens, since that affects only its comments, names and description.
+        Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned())
     };
     let text = read().map_err(|source| NetError::ProfileFile { path: path.clone(), source })?;
     Ok(Profile::parse(name_or_path, &text)?)

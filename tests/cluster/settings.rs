@@ -124,3 +124,19 @@ fn doctor_accepts_the_settings_with_which_a_node_starts_and_no_others() {
     assert_doctor_agrees(&home, "lost", "", false);
     assert_doctor_agrees(&home, "lost", "--listen 127.0.0.1:0", true);
 }
+
+#[test]
+fn a_member_is_retired_by_a_name_that_is_not_safe_in_a_url() {
+    let ada = NodeProcess::start("ada", &[]);
+    let peer = ada.listen.to_string();
+    let other = NodeProcess::start_with("jörg & co", &[], &["--peer", &peer]);
+    let run = |arguments: &[&str]| {
+        finish(crate::common::quorumor().args(arguments).arg(format!("--http={}", ada.http)))
+    };
+    eventually("a member", || run(&["members"]).stdout.contains("jörg & co").then_some(()));
+    drop(other);
+    let leave_out = ["mode", "strong", "--dry-run", "--without", "jörg & co"];
+    eventually("a possible switch", || run(&leave_out).status.success().then_some(()));
+    let retired = run(&["retire", "jörg & co"]);
+    assert!(retired.stdout.contains("is retired"), "{}", retired.stderr);
+}

@@ -18,6 +18,7 @@ use hyper::body::{Body as HttpBody, Frame, Incoming};
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 
+use super::query::Query;
 use super::response::{Body, json, text, with_content_type};
 use super::shared::{Caller, HttpPermit, Lease};
 use crate::server::admin::backup::{BeginBackupError, catch_up};
@@ -70,8 +71,11 @@ impl HttpBody for StreamingBody {
 
 /// Streams a backup of all shards. With `?local`, it covers only this node's replicas, even if they are damaged or
 /// stale. Aborts the connection if the backup cannot be completed.
-pub(super) async fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
-    let only_own_replicas = query.is_some_and(|query| query.split('&').any(|part| part == "local"));
+pub(super) async fn backup(node: &Node, caller: &Caller, query: &Query) -> Response<Body> {
+    let only_own_replicas = match query.only_flag("local") {
+        Ok(is_given) => is_given,
+        Err(reason) => return text(StatusCode::BAD_REQUEST, reason),
+    };
     let Some(permit) = caller.shared.download_permit() else { return too_many_downloads() };
     // Once the body has begun, the status code cannot change. So whatever can refuse the backup comes first.
     let prepared = if only_own_replicas { Ok(()) } else { catch_up::prepare(node.admin()).await };
@@ -115,14 +119,10 @@ pub(super) fn orphans(node: &Node, caller: &Caller) -> Response<Body> {
 
 /// Applies the orphans; with `?overwrite`, also over newer writes. The response has one line of JSON for each skipped
 /// key, and a summary as its last line.
-pub(super) fn apply_orphans(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
-    let overwrites = match query.unwrap_or_default() {
-        "" => false,
-        "overwrite" => true,
-        query => {
-            let reason = format!("cannot read {query:?}: expected ?overwrite or nothing\n");
-            return text(StatusCode::BAD_REQUEST, reason);
-        }
+pub(super) fn apply_orphans(node: &Node, caller: &Caller, query: &Query) -> Response<Body> {
+    let overwrites = match query.only_flag("overwrite") {
+        Ok(is_given) => is_given,
+        Err(reason) => return text(StatusCode::BAD_REQUEST, reason),
     };
     let Some(permit) = caller.shared.download_permit() else { return too_many_downloads() };
     let apply = match Apply::new(node.admin(), overwrites) {

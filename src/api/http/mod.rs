@@ -47,6 +47,7 @@ mod metrics;
 #[cfg(feature = "cli")]
 mod mounted;
 mod probe;
+mod query;
 mod recover;
 mod response;
 mod routes;

@@ -2,24 +2,23 @@
 
 use hyper::{Response, StatusCode};
 
+use super::query::{Query, unreadable};
 use super::response::{Body, json, text};
 use crate::protocol::command::operation::Mode;
 use crate::server::Node;
 use crate::server::admin::recover::{self, RecoverError, RecoverOptions};
 
-pub(super) async fn answer(node: &Node, query: Option<&str>) -> Response<Body> {
+pub(super) async fn answer(node: &Node, query: &Query) -> Response<Body> {
     let mut options = RecoverOptions::default();
-    for part in query.unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
-        match part {
-            "to=eventual" => options.target_mode = Some(Mode::Eventual),
-            "to=strong" => options.target_mode = Some(Mode::Strong),
-            "dry-run" => options.dry_run = true,
-            "accept-loss" => options.accepts_loss = true,
+    for pair in query.pairs() {
+        match pair {
+            ("to", "eventual") => options.target_mode = Some(Mode::Eventual),
+            ("to", "strong") => options.target_mode = Some(Mode::Strong),
+            ("dry-run", "") => options.dry_run = true,
+            ("accept-loss", "") => options.accepts_loss = true,
             _ => {
-                let reason = format!(
-                    "cannot read {part:?}: expected to=eventual, to=strong, dry-run or accept-loss\n"
-                );
-                return text(StatusCode::BAD_REQUEST, reason);
+                let usage = "to=eventual, to=strong, dry-run or accept-loss";
+                return text(StatusCode::BAD_REQUEST, unreadable(pair, usage));
             }
         }
     }

@@ -7,6 +7,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 
 use super::access::Denial;
+use super::query::{Query, unreadable};
 use super::response::{Body, json, left_cluster, text};
 use super::shared::Caller;
 use super::{bulk, dashboard, faults, metrics};
@@ -142,7 +143,7 @@ fn denial_response(denial: Denial, request: &Request<Incoming>) -> Response<Body
 }
 
 async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Response<Body> {
-    let query = request.uri().query();
+    let query = &Query::of(request.uri());
     match request.uri().path() {
         "/" if dashboard::wants_page(&request) => dashboard::page(),
         path if path.starts_with("/dashboard/") => dashboard::answer(node, caller, request).await,
@@ -154,7 +155,7 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
         "/ready" => ready(node).await,
         "/status" => super::status::answer(node),
         "/members" => json(StatusCode::OK, &node.members()),
-        "/shards" => match parse_within(query.or(Some("within=0s"))) {
+        "/shards" => match parse_within(query, Duration::ZERO) {
             Ok(within) => super::shards::answer(node, within).await,
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
@@ -185,17 +186,18 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
         "/metrics" => metrics::answer(node, request.headers()),
-        "/agreement" => match parse_within(query) {
+        "/agreement" => match parse_within(query, Duration::from_secs(1)) {
             Ok(within) => agreement(node, within).await,
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
         "/backup" => bulk::backup(node, caller, query).await,
         "/restore" => bulk::restore(node, caller, request.into_body()).await,
-        "/retire" => match query.and_then(|query| query.strip_prefix("node=")) {
-            Some(name_or_id) => retire(node, name_or_id),
-            None => {
+        "/retire" => match query.only("node", "/retire?node=ID") {
+            Ok(Some(name_or_id)) => retire(node, name_or_id),
+            Ok(None) => {
                 text(StatusCode::BAD_REQUEST, "missing node: use /retire?node=ID, as in /members\n")
             }
+            Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
         "/leave" => match super::shards::shards_to_drain(node) {
             Some(shards) => super::shards::leave(node, shards, query).await,
@@ -236,8 +238,8 @@ struct Retired {
 
 /// Handles `/dismiss`: discards the orphans, provided that their number still equals the `count` that the operator
 /// reviewed.
-fn dismiss(node: &Node, query: Option<&str>) -> Response<Body> {
-    let count = query.and_then(|query| query.strip_prefix("count=")?.parse().ok());
+fn dismiss(node: &Node, query: &Query) -> Response<Body> {
+    let count = query.only("count", "").ok().flatten().and_then(|count| count.parse().ok());
     match count.map(|count| (count, node.dismiss_orphans(count))) {
         Some((dismissed, true)) => {
             json(StatusCode::OK, &serde_json::json!({ "dismissed": dismissed }))
@@ -301,10 +303,10 @@ async fn mode(node: &Node, to: Mode, options: &SwitchOptions) -> Response<Body> 
 }
 
 /// Parses the query of `/mode` into the target mode and the switch options.
-fn parse_mode_query(query: Option<&str>) -> Result<(Mode, SwitchOptions), String> {
+fn parse_mode_query(query: &Query) -> Result<(Mode, SwitchOptions), String> {
     let (mut to, mut options) = (None, SwitchOptions::default());
-    for part in query.unwrap_or_default().split('&') {
-        match part.split_once('=').unwrap_or((part, "")) {
+    for pair in query.pairs() {
+        match pair {
             ("to", mode) => to = Some(mode.parse::<Mode>().map_err(|error| format!("{error}\n"))?),
             ("without", node) => options.without.push(node.to_owned()),
             ("voters", number) => match number.parse() {
@@ -312,7 +314,7 @@ fn parse_mode_query(query: Option<&str>) -> Result<(Mode, SwitchOptions), String
                 _ => return Err(format!("{number:?} voters: expected 1 to {VOTERS_MAX}\n")),
             },
             ("dry-run", "") => options.dry_run = true,
-            _ => return Err(format!("cannot read {part:?}: expected {MODE_QUERY}\n")),
+            _ => return Err(unreadable(pair, MODE_QUERY)),
         }
     }
     match to {
@@ -365,17 +367,12 @@ async fn agreement(node: &Node, within: Duration) -> Response<Body> {
     json(StatusCode::OK, &Report { agreement, unreachable, layout: node.layout() })
 }
 
-/// Parses a `within=DURATION` query. The default is 1 s.
-fn parse_within(query: Option<&str>) -> Result<Duration, String> {
-    let Some(query) = query.filter(|query| !query.is_empty()) else {
-        return Ok(Duration::from_secs(1));
-    };
-    let parsed =
-        query.strip_prefix("within=").and_then(|text| humantime::parse_duration(text).ok());
-    match parsed {
-        Some(within) if within <= WITHIN_MAX => Ok(within),
-        _ => Err(format!("cannot read {query:?}: expected within=5s, at most {WITHIN_MAX:?}\n")),
-    }
+/// Parses a `within=DURATION` query.
+fn parse_within(query: &Query, default: Duration) -> Result<Duration, String> {
+    let usage = format!("within=5s, at most {WITHIN_MAX:?}");
+    let Some(text) = query.only("within", &usage)? else { return Ok(default) };
+    let within = humantime::parse_duration(text).ok().filter(|it| *it <= WITHIN_MAX);
+    within.ok_or_else(|| unreadable(("within", text), &usage))
 }
 
 fn with_security_headers(mut response: Response<Body>) -> Response<Body> {
@@ -399,19 +396,26 @@ mod tests {
     fn only_a_switch_to_strong_mode_accepts_without_and_voters() {
         let without = vec!["ada".to_owned()];
         let options = SwitchOptions { without, voters: Some(3), dry_run: false };
-        let strong = parse_mode_query(Some("to=strong&without=ada&voters=3"));
+        let strong =
+            parse_mode_query(&Query::of(&"/?to=strong&without=ada&voters=3".parse().unwrap()));
         assert_eq!(strong, Ok((Mode::Strong, options)));
         for query in ["to=eventual&without=ada", "to=eventual&voters=3", "to=strong&voters=10"] {
-            assert!(parse_mode_query(Some(query)).is_err(), "{query}");
+            assert!(
+                parse_mode_query(&Query::of(&format!("/?{query}").parse().unwrap())).is_err(),
+                "{query}"
+            );
         }
     }
 
     #[test]
     fn within_is_parsed_and_bounded() {
-        assert_eq!(parse_within(None), Ok(Duration::from_secs(1)));
-        assert_eq!(parse_within(Some("within=250ms")), Ok(Duration::from_millis(250)));
+        let parse = |query: &str| {
+            parse_within(&Query::of(&format!("/?{query}").parse().unwrap()), Duration::from_secs(1))
+        };
+        assert_eq!(parse(""), Ok(Duration::from_secs(1)));
+        assert_eq!(parse("within=250ms"), Ok(Duration::from_millis(250)));
         for query in ["within=", "within=1h", "x=1s", "within=-1s"] {
-            assert!(parse_within(Some(query)).is_err(), "{query}");
+            assert!(parse(query).is_err(), "{query}");
         }
     }
 }

@@ -7,6 +7,7 @@ use async_std::task;
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 
+use super::query::Query;
 use super::response::{Body, json, left_cluster, text};
 use crate::server::admin::partitioned::Partitioned;
 use crate::server::admin::partitioned::leave::DrainError;
@@ -44,21 +45,14 @@ pub(super) fn shards_to_drain(node: &Node) -> Option<&Partitioned> {
 }
 
 /// Starts a drain and waits for it to finish. With `?wait` it only waits, so polling cannot restart a cancelled drain.
-pub(super) async fn leave(
-    node: &Node,
-    shards: &Partitioned,
-    query: Option<&str>,
-) -> Response<Body> {
+pub(super) async fn leave(node: &Node, shards: &Partitioned, query: &Query) -> Response<Body> {
     // This is the first version of the placement table that marks this node as draining. If the node's own copy of the
     // table lacks the mark, either the drain was cancelled or the copy is still older than this version. `await_leave`
     // tells the two apart by the version. With 0 it takes the copy as current.
-    let draining_version = match query.unwrap_or_default() {
-        "" => shards.begin_leave().await,
-        "wait" => Ok(0),
-        other => {
-            let reason = format!("cannot read {other:?}: expected /leave or /leave?wait\n");
-            return text(StatusCode::BAD_REQUEST, reason);
-        }
+    let draining_version = match query.only_flag("wait") {
+        Ok(false) => shards.begin_leave().await,
+        Ok(true) => Ok(0),
+        Err(reason) => return text(StatusCode::BAD_REQUEST, reason),
     };
     let outcome = match draining_version {
         Ok(version) => shards.await_leave(version, LEAVE_TIME).await,

@@ -206,7 +206,7 @@ pub fn milliseconds(duration: Duration) -> f64 {
 }
 
 /// The position (from 0) of the percentile `percent` among `count` sorted samples.
-fn nearest_rank(count: usize, percent: u32) -> Option<usize> {
+pub(super) fn nearest_rank(count: usize, percent: u32) -> Option<usize> {
     assert!(percent <= 100, "a percentile must be at most 100");
     let rank = (count as u128 * u128::from(percent)).div_ceil(100).max(1);
     (count > 0).then(|| usize::try_from(rank).expect("at most count") - 1)

@@ -316,10 +316,10 @@ fn other_than(node: usize, nodes: usize, rng: &mut fastrand::Rng) -> usize {
     partner + usize::from(partner >= node)
 }
 
-/// Returns the percentile of a non-empty slice, by nearest rank (see [`crate::lab::results::statistics`]).
-fn percentile(numbers: &mut [f64], percent: usize) -> f64 {
+/// Returns the percentile of a non-empty slice, by nearest rank.
+fn percentile(numbers: &mut [f64], percent: u32) -> f64 {
     numbers.sort_unstable_by(f64::total_cmp);
-    numbers[(numbers.len() * percent).div_ceil(100).max(1) - 1]
+    numbers[super::statistics::nearest_rank(numbers.len(), percent).expect("there are numbers")]
 }
 
 #[cfg(test)]

@@ -93,8 +93,8 @@ pub(super) async fn answer(
 ) -> Response<Body> {
     if request.uri().path() == "/dashboard/timeline" {
         let is_admin = caller.shared.access.admits_admin(&request, || caller.is_local());
-        let query = request.uri().query().map(str::to_owned);
-        let result = timeline::answer(node, caller, query.as_deref(), is_admin).await;
+        let query = super::query::Query::of(request.uri());
+        let result = timeline::answer(node, caller, &query, is_admin).await;
         return result.unwrap_or_else(Into::into);
     }
     let (head, body) = request.into_parts();

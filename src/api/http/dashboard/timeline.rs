@@ -13,6 +13,7 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use crate::api::http::action::{ActionResult, Failure, millis};
+use crate::api::http::query::Query;
 use crate::api::http::response::respond;
 use crate::api::http::shared::Caller;
 use crate::protocol::model::id::{NodeId, ShardId};
@@ -23,7 +24,7 @@ use crate::server::Node;
 pub(super) async fn answer(
     node: &Node,
     caller: &Caller,
-    query: Option<&str>,
+    query: &Query,
     shows_commands: bool,
 ) -> ActionResult {
     let busy = "too many dashboards are open at this node: close some, or use another node";
@@ -56,10 +57,10 @@ pub(super) async fn answer(
 }
 
 /// Parses the query into the shard and each node's cursor.
-fn parse(query: Option<&str>) -> Option<(Option<ShardId>, BTreeMap<NodeId, u64>)> {
+fn parse(query: &Query) -> Option<(Option<ShardId>, BTreeMap<NodeId, u64>)> {
     let (mut shard, mut cursors) = (None, BTreeMap::new());
-    for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        match pair.split_once('=')? {
+    for pair in query.pairs() {
+        match pair {
             ("shard", number) => shard = Some(ShardId(number.parse().ok()?)),
             (node, cursor) => cursors.extend([(node.parse().ok()?, cursor.parse::<u64>().ok()?)]),
         }
