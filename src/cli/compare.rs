@@ -10,6 +10,7 @@
 pub(super) mod attach;
 mod challenge;
 pub(super) mod dashboard;
+mod given;
 mod lecture;
 mod load;
 mod named;
@@ -24,17 +25,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Args;
 use humantime::format_duration;
 
 use super::Exit;
 use super::exit::{print, with_sources};
 use super::output_file::{self, OutputFile, Readers};
-use super::settings::parse;
 use crate::lab::output::export::Export;
-use crate::lab::plan::config::{
-    CompareConfig, Consistency, Links, NODES_ASSUMED, NODES_QUICK, Spreading,
-};
+use crate::lab::plan::config::{CompareConfig, Consistency, Links, NODES_ASSUMED, NODES_QUICK};
 use crate::lab::plan::workload::Arrivals;
 use crate::lab::summary::threshold::Threshold;
 use crate::net::{NetError, load_profile};
@@ -70,113 +67,9 @@ pub(super) const COLUMNS_DEFAULT: usize = 80;
 const UNOPTIMISED: &str =
     "This build is not optimised, so its times are too long. Measure with `cargo run --release`.";
 
-/// Measures how long writes take to reach all peers, and what that costs.
-///
-/// Runs whole clusters in this process, over real QUIC links shaped by a profile (or in virtual
-/// time with --simulate), for every combination of --consistency, --strategies, --profiles and
-/// --nodes, issues writes at a fixed rate and reports when the last node had each of them.
-#[derive(Debug, Clone, Args)]
-pub struct CompareArgs {
-    /// Runs a short comparison: 5 nodes, 2 profiles, 2 strategies, few writes.
-    ///
-    /// Changes only defaults; other flags override it.
-    #[arg(long)]
-    pub quick: bool,
-
-    /// Gossip strategies: push, pull or push-pull. Prefix eager+ to also push each write
-    /// immediately [default: eager+push-pull,push-pull].
-    #[arg(long, value_name = "LIST", value_delimiter = ',')]
-    pub strategies: Option<Vec<Spreading>>,
-
-    /// Network profiles: built-in names or .toml files [default: loopback,lan].
-    #[arg(long, value_name = "LIST", value_delimiter = ',')]
-    pub profiles: Option<Vec<String>>,
-
-    /// The cluster sizes [default: the profile's own if it names one, else 3,5; with --quick: 5].
-    #[arg(long, value_name = "LIST", value_delimiter = ',')]
-    #[arg(value_parser = parse::count)]
-    pub nodes: Option<Vec<usize>>,
-
-    /// Consistency modes: eventual, strong. Strong mode replicates through the log, so it runs with
-    /// the first strategy only.
-    #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "eventual,strong")]
-    pub consistency: Vec<Consistency>,
-
-    /// Writes in each run, over all nodes [default: 500; with --quick: 300; or enough to last through the faults].
-    #[arg(long, value_name = "N")]
-    pub writes: Option<usize>,
-
-    /// Writes per second across all nodes, issued without waiting for replies [default: 200; with
-    /// --quick: 300].
-    #[arg(long, value_name = "PER_SECOND")]
-    pub rate: Option<f64>,
-
-    /// Issue writes evenly spaced rather than as a Poisson process.
-    #[arg(long)]
-    pub even: bool,
-
-    /// Number of distinct keys. Conflicts count the writes discarded for a concurrent one, so in a partition only
-    /// each side's last write to a key counts.
-    #[arg(long, value_name = "N", default_value_t = 1_000)]
-    pub keys: usize,
-
-    /// Size of each value, such as 100, 1kb (1000 bytes) or 1KiB (1024 bytes).
-    #[arg(long, value_name = "SIZE", default_value_t = 100, value_parser = parse::bytes)]
-    pub values: usize,
-
-    /// Time between anti-entropy rounds.
-    #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = parse::duration)]
-    pub interval: Duration,
-
-    /// Number of peers that receive each eager push [default: the node's default].
-    #[arg(long, value_name = "N")]
-    pub fanout: Option<usize>,
-
-    /// Number of runs per configuration.
-    #[arg(long, value_name = "N", default_value_t = 3)]
-    pub runs: usize,
-
-    /// Random seed of the workload; each run derives its own from it.
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub seed: u64,
-
-    /// Time to wait for convergence after the last write, or the last return of a failed node.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse::duration)]
-    pub deadline: Duration,
-
-    /// Run in deterministic virtual time, which supports thousands of nodes.
-    #[arg(long)]
-    pub simulate: bool,
-
-    /// Write every run and the summaries as JSON to FILE, or to standard output if it is -.
-    #[arg(long, value_name = "FILE")]
-    #[arg(value_parser = parse::path())]
-    pub json: Option<PathBuf>,
-
-    /// Write one line per run as CSV to FILE, or to standard output if it is -.
-    #[arg(long, value_name = "FILE")]
-    #[arg(value_parser = parse::path())]
-    pub csv: Option<PathBuf>,
-
-    /// Fail (exit code 5) if a condition holds: p99>500ms, lost>0, ack.p50>=2ms, p99>1.2x (times
-    /// the baseline); may be repeated, or list several.
-    ///
-    /// Metrics: p50, p90, p99, max (from acknowledgement to all), ack.p50 ... (to acknowledgement),
-    /// issue.p50 ... (from issue to all), lost, diverged, unfinished, conflicts,
-    /// messages_per_write, bytes_per_write, acked_per_second. Operators: > >= < <= ==. Units: us,
-    /// ms (assumed), s for times, x for multiples of the baseline.
-    #[arg(long, value_name = "CONDITION", value_delimiter = ',')]
-    pub fail_if: Vec<Threshold>,
-
-    /// Show ratios to an earlier comparison's --json (exit code 8 if it has too few samples).
-    #[arg(long, value_name = "FILE")]
-    #[arg(value_parser = parse::path())]
-    pub baseline: Option<PathBuf>,
-}
-
 /// Why arguments that parse individually are still invalid.
 #[derive(Debug, thiserror::Error)]
-pub enum CompareArgsError {
+enum OptionsError {
     /// A number out of its bounds.
     #[error("{flag} {given} is out of bounds: expected {expected}")]
     Bounds {
@@ -203,43 +96,35 @@ pub enum CompareArgsError {
     Profile(#[from] NetError),
 }
 
-impl CompareArgs {
-    /// Builds and validates the comparison's configuration.
-    ///
-    /// # Errors
-    /// When numbers are out of bounds or flags contradict each other: the caller's mistake.
-    pub fn config(&self) -> Result<CompareConfig, CompareArgsError> {
+impl Options {
+    /// Builds and validates what all points have in common. The axes replace its modes, strategies and first values.
+    fn config(&self) -> Result<CompareConfig, OptionsError> {
         let defaults = if self.quick { LOAD_QUICK } else { LOAD_DEFAULT };
-        let default_strategies = || {
-            vec![
-                "eager+push-pull".parse().expect("a strategy"),
-                "push-pull".parse().expect("a strategy"),
-            ]
-        };
+        let strategies = STRATEGIES_DEFAULT.map(|it| it.parse().expect("a strategy"));
         let config = CompareConfig {
-            consistency: self.consistency.clone(),
-            strategies: self.strategies.clone().unwrap_or_else(default_strategies),
+            consistency: vec![Consistency::Eventual, Consistency::Strong],
+            strategies: strategies.into(),
             links: self.profiles_with_sizes()?,
             writes: self.writes.unwrap_or(defaults.writes),
-            rate: self.rate.unwrap_or(defaults.rate),
+            rate: self.rate.first().copied().unwrap_or(defaults.rate),
             arrivals: if self.even { Arrivals::Even } else { Arrivals::Poisson },
             keys: self.keys,
             value_bytes: self.values,
-            interval: self.interval,
-            fanout: self.fanout,
+            interval: self.interval.first().copied().unwrap_or(INTERVAL_DEFAULT),
+            fanout: self.fanout.first().copied(),
             runs: self.runs,
             seed: self.seed,
             deadline: self.deadline,
             simulate: self.simulate,
         };
         check_numbers(&config)?;
-        self.check_lists(&config)?;
+        self.check_output_flags()?;
         Ok(config)
     }
 
     /// Loads each network profile, and pairs it with the cluster sizes to run on it: those of `--nodes`, or else the
     /// profile's own size, or else the defaults.
-    fn profiles_with_sizes(&self) -> Result<Vec<Links>, CompareArgsError> {
+    fn profiles_with_sizes(&self) -> Result<Vec<Links>, OptionsError> {
         let defaults = if self.quick { NODES_QUICK } else { NODES_ASSUMED };
         let names = self.profiles.as_deref().unwrap_or_default();
         let names: Vec<&str> = match names {
@@ -259,24 +144,26 @@ impl CompareArgs {
             .collect()
     }
 
-    /// Rejects empty lists, duplicates, and output or baseline flags that contradict each other.
-    fn check_lists(&self, config: &CompareConfig) -> Result<(), CompareArgsError> {
-        check_distinct("--consistency", &config.consistency)?;
-        check_distinct("--strategies", &config.strategies)?;
+    /// Rejects output and baseline flags that contradict each other.
+    fn check_output_flags(&self) -> Result<(), OptionsError> {
         let is_stdout = |path: &Option<PathBuf>| path.as_deref().is_some_and(is_dash);
         if is_stdout(&self.json) && is_stdout(&self.csv) {
-            return Err(CompareArgsError::Together(
+            return Err(OptionsError::Together(
                 "--json - and --csv - both write to standard output: give one of them a file",
             ));
         }
         if self.baseline.is_none() && self.fail_if.iter().any(Threshold::needs_baseline) {
-            return Err(CompareArgsError::Together(
+            return Err(OptionsError::Together(
                 "--fail-if with a multiple (x) compares with a baseline: add --baseline FILE",
             ));
         }
         Ok(())
     }
 }
+
+const STRATEGIES_DEFAULT: [&str; 2] = ["eager+push-pull", "push-pull"];
+
+const INTERVAL_DEFAULT: Duration = Duration::from_millis(100);
 
 /// The default network profiles.
 const PROFILES_DEFAULT: [&str; 2] = ["loopback", "lan"];
@@ -294,7 +181,7 @@ const LOAD_DEFAULT: LoadDefaults = LoadDefaults { writes: 500, rate: 200.0 };
 const LOAD_QUICK: LoadDefaults = LoadDefaults { writes: 300, rate: 300.0 };
 
 /// Checks that each number is within its bounds.
-fn check_numbers(config: &CompareConfig) -> Result<(), CompareArgsError> {
+fn check_numbers(config: &CompareConfig) -> Result<(), OptionsError> {
     let nodes_max = if config.simulate { NODES_SIMULATED_MAX } else { NODES_REAL_MAX };
     for nodes in config.links.iter().flat_map(|links| &links.nodes) {
         let kind = if config.simulate { "simulated nodes" } else { "real nodes (see --simulate)" };
@@ -334,44 +221,35 @@ fn check_bounds(
     min: usize,
     max: usize,
     unit: &str,
-) -> Result<(), CompareArgsError> {
+) -> Result<(), OptionsError> {
     if (min..=max).contains(&given) {
         return Ok(());
     }
     Err(out_of_bounds(flag, given, &format!("{min} to {max} {unit}")))
 }
 
-fn out_of_bounds(flag: &'static str, given: impl ToString, expected: &str) -> CompareArgsError {
-    CompareArgsError::Bounds { flag, given: given.to_string(), expected: expected.to_owned() }
+fn out_of_bounds(flag: &'static str, given: impl ToString, expected: &str) -> OptionsError {
+    OptionsError::Bounds { flag, given: given.to_string(), expected: expected.to_owned() }
 }
 
 /// Checks that a list is not empty and has no duplicates, which would be counted as extra runs.
 fn check_distinct<T: PartialEq + std::fmt::Display>(
     flag: &'static str,
     list: &[T],
-) -> Result<(), CompareArgsError> {
+) -> Result<(), OptionsError> {
     if list.is_empty() {
-        return Err(CompareArgsError::List { flag, what: "nothing".to_owned() });
+        return Err(OptionsError::List { flag, what: "nothing".to_owned() });
     }
     match list.iter().enumerate().find(|(index, item)| list[..*index].contains(item)) {
-        Some((_, twice)) => Err(CompareArgsError::List { flag, what: format!("{twice} twice") }),
+        Some((_, twice)) => Err(OptionsError::List { flag, what: format!("{twice} twice") }),
         None => Ok(()),
     }
 }
 
-/// Runs the comparison and prints its report.
-pub async fn run(args: CompareArgs) -> Exit {
-    match check_distinct("--consistency", &args.consistency) {
-        Ok(()) => run_with(args.into()).await,
-        Err(error) => Exit::Usage.because(error),
-    }
-}
-
-/// Like `run`, but with all flags. `CompareArgs` is released and cannot gain fields, so later flags are in
-/// `Options::more`. Dispatches to the kind of comparison that the flags ask for.
-pub(super) async fn run_with(given: Options) -> Exit {
+/// Runs the kind of comparison that the flags ask for, and prints its report.
+pub(super) async fn run(given: Options) -> Exit {
     let order_hint = named::argument_order_hint(&given);
-    for warning in given.lists.ambiguity_warnings.iter().chain(&order_hint) {
+    for warning in given.given.ambiguity_warnings.iter().chain(&order_hint) {
         eprintln!("{warning}");
     }
     if let Err(reason) = attach::check(&given) {
@@ -381,11 +259,11 @@ pub(super) async fn run_with(given: Options) -> Exit {
         Some(Ok(options)) => options,
         Some(Err(error)) => return Exit::Usage.because(error),
         // The only valid name that is not a single question is `lecture`, which runs them all.
-        None if given.more.question.is_some() => return lecture::run(&given).await,
+        None if given.question.is_some() => return lecture::run(&given).await,
         None => given,
     };
-    match options.more.challenge {
-        _ if options.more.peak => peak::run(&options).await,
+    match options.challenge {
+        _ if options.peak => peak::run(&options).await,
         Some(challenge) => challenge::run(&options, challenge).await,
         None => load::run(&options).await,
     }
@@ -394,8 +272,8 @@ pub(super) async fn run_with(given: Options) -> Exit {
 /// Checks, before any run, that the output files can be written and that no flag would overwrite another's file.
 /// Creates the directory of `--export`, but leaves no new file behind.
 fn check_outputs(options: &Options) -> Result<(), String> {
-    let (args, mut created_files) = (&options.args, Vec::new());
-    let export = options.more.export.as_deref();
+    let mut created_files = Vec::new();
+    let export = options.export.as_deref();
     export.map_or(Ok(()), std::fs::create_dir_all).map_err(export_failed)?;
     // Opening a pipe now would end its reader's input.
     let is_stream = |path: &Path| is_dash(path) || output_file::is_direct(path) && !path.is_dir();
@@ -408,9 +286,9 @@ fn check_outputs(options: &Options) -> Result<(), String> {
         created.map(drop).map_err(|error| format!("cannot write {}: {error}", path.display()))
     });
     // Look for clashes before the new files are removed, because `same_file` can resolve only existing paths.
-    let other_files = || [&args.json, &args.csv, &args.baseline].into_iter().flatten();
+    let other_files = || [&options.json, &options.csv, &options.baseline].into_iter().flatten();
     let clashing_html =
-        options.more.html.as_ref().filter(|html| other_files().any(|file| same_file(file, html)));
+        options.html.as_ref().filter(|html| other_files().any(|file| same_file(file, html)));
     let export_tables =
         || export.iter().flat_map(|directory| Export::TABLES.map(|name| directory.join(name)));
     let clashing_with_export =
@@ -450,7 +328,6 @@ fn write_outputs(
     csv: &dyn Fn(&mut dyn Write) -> io::Result<()>,
     html: &dyn Fn() -> String,
 ) -> Result<Exit, String> {
-    let args = &options.args;
     let is_stdout_taken = options.outputs().any(|path| is_dash(path));
     let mut print_exit = Exit::Ok;
     if is_stdout_taken {
@@ -458,13 +335,13 @@ fn write_outputs(
     } else {
         print_exit = print(&text(terminal_columns(io::stdout())));
     }
-    if let Some(path) = &args.json {
+    if let Some(path) = &options.json {
         write_to(path, |to| to.write_all(json().as_bytes()))?;
     }
-    if let Some(path) = &args.csv {
+    if let Some(path) = &options.csv {
         write_to(path, csv)?;
     }
-    if let Some(path) = &options.more.html {
+    if let Some(path) = &options.html {
         write_to(path, |to| to.write_all(html().as_bytes()))?;
         if !is_dash(path) {
             super::report::announce_report(path);
@@ -496,10 +373,10 @@ mod tests {
     #[command(name = "quorumor compare")]
     struct Compare {
         #[command(flatten)]
-        args: CompareArgs,
+        args: Options,
     }
 
-    fn parse(arguments: &str) -> CompareArgs {
+    fn parse(arguments: &str) -> Options {
         let arguments = ["quorumor compare"].into_iter().chain(arguments.split_whitespace());
         Compare::try_parse_from(arguments).unwrap().args
     }

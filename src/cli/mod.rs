@@ -255,7 +255,7 @@ pub fn main() -> ExitCode {
             Command::Facetwit(args) => Box::pin(facetwit::run(*args)).await,
             Command::Node(args) => Box::pin(node::run(*args)).await,
             Command::Invite(args) => invite::run(args).await,
-            Command::Compare(args) => compare::run_with(*args).await,
+            Command::Compare(args) => compare::run(*args).await,
             Command::Keys(command) => task::spawn_blocking(move || keys::run(*command)).await,
             Command::Report(args) => report::run(&args),
             Command::Status(args) => status::run(args).await,

@@ -16,8 +16,8 @@ use super::parse::Arguments;
 use super::reply::Replies;
 use crate::protocol::command::operation::Why;
 
+pub(super) use crate::protocol::command::parse::supported_command;
 pub use crate::protocol::command::parse::{Command, Flags, Group, Refusal, Verb, find};
-pub(super) use crate::protocol::command::parse::{Variant, supported_command};
 
 /// How many bytes of a client's arguments an error quotes, as in Redis.
 const QUOTED_BYTES_MAX: usize = 128;

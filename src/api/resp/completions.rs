@@ -47,7 +47,7 @@ pub(super) enum Completion {
     /// `Outcome` that follows in the queue.
     OutboxFilled,
     /// A `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE` has finished.
-    WaitFinished(ConnectionId, WaitResult),
+    WaitFinished(ConnectionId, Found),
     /// A blocking command has ended.
     BlockingFinished(ConnectionId, Outcome),
     /// These connections may retry a command that was delayed because it names a key on which clients are blocked.
@@ -258,28 +258,14 @@ impl Wake for Completions {
 
 /// The result of a wait for replication: `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Found {
+pub(super) enum Found {
     /// For `WAIT`, the number of peers that hold the writes. For `QUORUMOR.WAITFOR`, 1 if this node holds the write,
     /// otherwise 0.
     Count(usize),
-    /// For `QUORUMOR.TRACE`, which members hold the write.
-    Holders(Vec<Holder>),
+    /// For `QUORUMOR.TRACE`, which members hold the write, and when it arrived there if that is known.
+    Holders(Vec<(Holder, Option<Instant>)>),
     /// `CLIENT UNBLOCK` ended the wait without a result.
     Unblocked,
-}
-
-/// A `Found` plus arrival times, which cannot be added to that type without breaking the public API.
-#[derive(Debug)]
-pub(super) struct WaitResult {
-    pub(super) found: Found,
-    /// For each member in `Found::Holders`, when the write arrived there, if that is known.
-    pub(super) arrivals: Vec<Option<Instant>>,
-}
-
-impl From<Found> for WaitResult {
-    fn from(found: Found) -> Self {
-        Self { found, arrivals: Vec::new() }
-    }
 }
 
 #[cfg(test)]

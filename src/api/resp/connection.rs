@@ -22,12 +22,12 @@ use async_std::task::JoinHandle;
 
 use super::buffers::{BUFFER_BYTES, Buffers};
 use super::clients::ClientHandle;
-use super::completions::{ConnectionId, WaitResult};
+use super::completions::{ConnectionId, Found};
 use super::outgoing::{Outgoing, OutputCursor, Sent};
 use super::parse::Requests;
 use super::reply::{Protocol, Replies};
 use super::retry::PipelineRemainder;
-use super::session::{Pause, REPLIES_BYTES_MAX, Session, Wait, WaitTarget};
+use super::session::{Pause, REPLIES_BYTES_MAX, Session, Wait};
 use super::shared::Shared;
 use super::timing::Stopwatch;
 use super::tls::TlsSession;
@@ -297,11 +297,6 @@ impl Connection {
         Ok(())
     }
 
-    /// Takes the shard or the writes that the pending replication wait refers to.
-    pub(super) fn take_wait_target(&mut self) -> WaitTarget {
-        std::mem::take(&mut self.session.wait_target)
-    }
-
     /// Fills in a deferred reply with the shard's outcome.
     pub(super) fn on_outcome(
         &mut self,
@@ -420,11 +415,7 @@ impl Connection {
     }
 
     /// Writes the reply to a finished replication wait.
-    pub(super) fn on_wait_finished(
-        &mut self,
-        result: &WaitResult,
-        reply_buffers: &mut Vec<Vec<u8>>,
-    ) {
+    pub(super) fn on_wait_finished(&mut self, result: &Found, reply_buffers: &mut Vec<Vec<u8>>) {
         if matches!(self.state, ConnectionState::StartWait(_) | ConnectionState::Waiting) {
             self.wait_task = None;
             self.deadline = None;
@@ -523,7 +514,7 @@ impl Connection {
         match self.state {
             ConnectionState::InputEnded => NextAction::Drop,
             ConnectionState::Held => NextAction::Hold,
-            ConnectionState::StartWait(wait) => NextAction::StartWait(wait),
+            ConnectionState::StartWait(ref wait) => NextAction::StartWait(wait.clone()),
             ConnectionState::StartBlocking => NextAction::StartBlocking,
             ConnectionState::Close => match self.shut_down() {
                 Ok(()) => {

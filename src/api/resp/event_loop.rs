@@ -528,17 +528,15 @@ impl EventLoop {
         let (connection_id, completions) =
             (connection.id(), Arc::clone(&self.shared.thread.completions));
         let mut interruptions = Interruptions::listen(&connection.handle);
-        let target = connection.take_wait_target();
         connection.handle.set_blocked(true);
         connection.set_wait_task(task::spawn(async move {
-            let wait_until =
-                |deadline| Box::pin(target.wait(node.requests(), wait.until, deadline));
+            let wait_until = |deadline| Box::pin(wait.until.wait(node.requests(), deadline));
             // Completes when the wait is interrupted. After `CLIENT UNBLOCK` without `ERROR`, the reply is that of a
             // timeout, so query the current result once more.
             let unblocked = async {
                 let ends_with_error = interruptions.next().await;
                 if ends_with_error {
-                    Found::Unblocked.into()
+                    Found::Unblocked
                 } else {
                     wait_until(Instant::now().checked_add(FINAL_QUERY_TIMEOUT)).await
                 }

@@ -4,7 +4,7 @@
 
 use serde_bytes::ByteBuf;
 
-use super::command::{Command, Refusal, Variant, Verb};
+use super::command::{Command, Refusal, Verb};
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
@@ -22,7 +22,7 @@ pub(super) fn answer(
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) {
-    let (rest, sharded) = (arguments.skip(2), command.variant == Variant::Sharded);
+    let (rest, sharded) = (arguments.skip(2), command.is_sharded);
     let query = match command.verb {
         Verb::PubsubNumpat => SubscriptionQuery::Patterns,
         Verb::PubsubNumsub

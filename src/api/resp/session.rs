@@ -30,10 +30,8 @@ use smallvec::SmallVec;
 
 use self::transaction::Transaction;
 use super::clients::{ClientHandle, NAME_BYTES_MAX, valid_name};
-use super::command::{
-    Command, CommandLookupCache, Flags, Refusal, Variant, Verb, error_with_argument,
-};
-use super::completions::{ConnectionId, WaitResult};
+use super::command::{Command, CommandLookupCache, Flags, Refusal, Verb, error_with_argument};
+use super::completions::{ConnectionId, Found};
 use super::loading::{GateDecision, LoadingGate};
 use super::parse::{Arguments, Requests, Trust, integer};
 use super::pubsub::{self, ClientSubscriptions, SubscriptionKind};
@@ -48,11 +46,13 @@ use crate::protocol::command::context::COPY_LIBRARY;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::model::database::Database;
+use crate::protocol::model::id::ShardId;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::order::{ExecutionSite, InFlightTasks};
 use crate::protocol::store::prefetch::{GROUP, GROUP_MIN};
 use crate::protocol::wire::message::Published;
 use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::Written;
 use crate::server::redis::latency::CommandClass;
 use crate::server::requests::batch::{Batch, Busy};
 use crate::server::requests::writes::Writes;
@@ -62,9 +62,6 @@ mod extensions;
 mod operate;
 mod other_clients;
 mod transaction;
-
-pub(super) use self::extensions::WaitTarget;
-pub use super::completions::Found;
 
 /// Once the replies reach this size, they are sent before more is executed. A pipeline of large reads therefore buffers
 /// at most this much plus one reply.
@@ -81,7 +78,7 @@ const NO_PASSWORD: &str = "ERR AUTH <password> called without any password confi
 
 /// Why `Session::run` stopped.
 #[derive(Debug, PartialEq)]
-pub enum Pause {
+pub(super) enum Pause {
     /// Everything that arrived has been executed.
     Drained,
     /// The reply buffer is full, too many replies are deferred, the next request cannot execute yet, or a blocking
@@ -95,24 +92,23 @@ pub enum Pause {
 }
 
 /// A client's wait for a write to replicate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wait {
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Wait {
     /// The condition to wait for.
-    pub until: Until,
+    pub(super) until: Until,
     /// The longest time to wait; `None` for no limit.
-    pub timeout: Option<Duration>,
+    pub(super) timeout: Option<Duration>,
 }
 
 /// The condition that ends a replication wait.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Until {
-    /// `WAIT`: the given number of peers have the client's last write, if it made one. In a partitioned cluster, its
-    /// earlier writes must have that many copies too.
-    Peers(Option<Dot>, usize),
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Until {
+    /// `WAIT`: the given number of peers have these writes of the client.
+    Peers(Vec<Written>, usize),
     /// `QUORUMOR.WAITFOR`: reads through this node see the write.
-    Here(Dot),
+    Here(ShardId, Dot),
     /// `QUORUMOR.TRACE`: every replica of the write's shard has reported whether it has the write.
-    Everywhere(Dot),
+    Everywhere(ShardId, Dot),
 }
 
 /// Whether the client gets replies, as it chose with `CLIENT REPLY`.
@@ -151,8 +147,6 @@ pub struct Session {
     is_importing: bool,
     /// The client's recent writes, for `WAIT` and `QUORUMOR.STAMP`.
     pub(super) writes: Writes,
-    /// The writes or the shard that the pending [`Wait`] refers to.
-    pub(super) wait_target: WaitTarget,
     /// The tasks submitted in this tick that have no outcome yet.
     in_flight: InFlightTasks,
     /// The messages that the current command has published.
@@ -196,7 +190,6 @@ impl Session {
             reply_mode: ReplyMode::On,
             is_importing: false,
             writes: Writes::default(),
-            wait_target: WaitTarget::default(),
             in_flight: InFlightTasks::default(),
             published: Vec::new(),
             has_published: false,
@@ -322,20 +315,11 @@ impl Session {
     }
 
     /// Writes the reply to the replication wait that paused `Session::run`.
-    pub fn found(&mut self, found: &Found, replies: &mut Replies) {
-        self.on_wait_finished(&found.clone().into(), replies);
-    }
-
-    /// Like the public `found`, but the result also has the write's arrival times, for `QUORUMOR.TRACE`.
-    pub(super) fn on_wait_finished(
-        &mut self,
-        WaitResult { found, arrivals }: &WaitResult,
-        replies: &mut Replies,
-    ) {
+    pub(super) fn on_wait_finished(&mut self, found: &Found, replies: &mut Replies) {
         if self.reply_mode == ReplyMode::On {
             match found {
                 Found::Count(count) => replies.count(*count),
-                Found::Holders(holders) => extensions::reply_holders(holders, arrivals, replies),
+                Found::Holders(holders) => extensions::reply_holders(holders, replies),
                 Found::Unblocked => replies.error(UNBLOCKED),
             }
         }
@@ -649,11 +633,11 @@ impl Session {
         let subcommand_arguments = arguments.skip(2);
         self.handle.active(command.name, self.protocol, Instant::now());
         match command.verb {
-            _ if command.variant == Variant::Monitor => {
+            Verb::Monitor => {
                 shared.monitors.set_monitoring(self.connection_id, true);
                 replies.ok();
             }
-            _ if command.variant == Variant::Sentinel => {
+            Verb::Sentinel => {
                 sentinel::answer(shared, self.handle.local_address(), command, arguments, replies);
             }
             Verb::Auth => self.auth(shared, arguments, replies),
@@ -747,16 +731,15 @@ impl Session {
         let Some(timeout) = extensions::parse_timeout(arguments.at(2), replies) else {
             return SessionFlow::Continue;
         };
-        let dot = self.writes.last().map(|write| write.dot);
         // `Remote` means that the cluster is partitioned. The client's writes may then have gone to different replicas,
         // so a copy of the last write does not imply copies of the others. Wait for all of them there.
-        self.wait_target.writes = match batch.execution_target() {
+        let writes = match batch.execution_target() {
             ExecutionSite::Remote => self.writes.all(),
             ExecutionSite::Local | ExecutionSite::Queueing => {
                 self.writes.last().into_iter().collect()
             }
         };
-        let until = Until::Peers(dot, usize::try_from(peer_count).unwrap_or(0));
+        let until = Until::Peers(writes, usize::try_from(peer_count).unwrap_or(0));
         SessionFlow::Wait(Wait { until, timeout })
     }
 
@@ -904,7 +887,7 @@ impl Session {
         replies: &mut Replies,
     ) {
         let kind = match command.verb {
-            _ if command.variant == Variant::Sharded => SubscriptionKind::Shard,
+            _ if command.is_sharded => SubscriptionKind::Shard,
             Verb::Psubscribe | Verb::Punsubscribe => SubscriptionKind::Pattern,
             _ => SubscriptionKind::Channel,
         };

@@ -23,7 +23,7 @@ pub(super) async fn run(options: &Options, challenge: Challenge) -> Exit {
         Ok(signals) => signals,
         Err(error) => return Exit::Failed.because(error),
     };
-    let (programs, seed) = (&options.more.program, options.args.seed);
+    let (programs, seed) = (&options.program, options.seed);
     eprintln!("Each program runs for {:?}. Ctrl-C keeps the finished ones.", challenge.duration());
     let (progress, mut grades) = (runs_bar(programs.len() as u64), Vec::new());
     for name in programs {
@@ -53,12 +53,12 @@ pub(super) async fn run(options: &Options, challenge: Challenge) -> Exit {
 
 /// Checks the flags, and returns the topology that the programs are told to use.
 fn check(options: &Options) -> Result<Topology, String> {
-    check_distinct("--program", &options.more.program).map_err(|it| it.to_string())?;
+    check_distinct("--program", &options.program).map_err(|it| it.to_string())?;
     if options.outputs().filter(|path| is_dash(path)).count() > 1 {
         return Err("--json - and --csv - share standard output: give one a file".to_owned());
     }
     check_outputs(options)?;
-    match options.more.topology[..] {
+    match options.topology[..] {
         [] => Ok(Topology::Grid),
         [one] if one != Topology::Profile => Ok(one),
         _ => Err("--challenge takes one --topology, such as grid or tree4".to_owned()),
@@ -73,10 +73,10 @@ fn write_sheet(options: &Options, sheet: &GradeSheet) -> Result<Exit, String> {
     } else {
         printed = print(&sheet.text());
     }
-    if let Some(path) = &options.args.json {
+    if let Some(path) = &options.json {
         write_to(path, |to| to.write_all(sheet.json().as_bytes()))?;
     }
-    if let Some(path) = &options.args.csv {
+    if let Some(path) = &options.csv {
         write_to(path, |to| sheet.write_csv(to))?;
     }
     Ok(printed)

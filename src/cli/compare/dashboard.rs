@@ -4,7 +4,7 @@
 use clap::{Args, FromArgMatches};
 use futures_lite::future::{self, Boxed};
 
-use super::CompareArgs;
+use super::Options;
 use crate::api::http::Progress;
 use crate::lab::output::html;
 use crate::lab::output::report::Report;
@@ -28,8 +28,8 @@ impl MemberRpc for Node {
 pub(in crate::cli) fn compare(node: Node, progress: Progress) -> Boxed<Result<String, String>> {
     Box::pin(async move {
         // Parse the fixed flags, to get the same defaults as the command line.
-        let command = CompareArgs::augment_args(clap::Command::new("compare").no_binary_name(true));
-        let args = CompareArgs::from_arg_matches(&command.get_matches_from(FLAGS));
+        let command = Options::augment_args(clap::Command::new("compare").no_binary_name(true));
+        let args = Options::from_arg_matches(&command.get_matches_from(FLAGS));
         let mut config = args.expect("fixed flags").config().expect("fixed flags");
         let report = |update: Update<'_>| match update {
             Update::Notice(sentence) => progress(sentence.to_owned()),

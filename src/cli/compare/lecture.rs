@@ -37,7 +37,7 @@ pub(super) async fn run(options: &Options) -> Exit {
     let (mut questions, mut left_out): (Vec<_>, Vec<_>) =
         LECTURE.into_iter().partition(|question| match endpoint {
             Some(_) => matches!(question.attach, Attach::WithFlags(_)) && !question.has_outage(),
-            None => !(question.is_peak() && options.args.simulate),
+            None => !(question.is_peak() && options.simulate),
         });
     if let Some(endpoint) = &endpoint {
         eprintln!(
@@ -56,7 +56,7 @@ pub(super) async fn run(options: &Options) -> Exit {
             .is_ok_and(|status| status["consistency"] == "strong");
         // Strong mode does not gossip its writes, so a question on gossip needs a switch to eventual mode.
         if is_strong
-            && !options.lists.arguments.iter().any(|(_, argument)| asks_for_eventual(argument))
+            && !options.given.arguments.iter().any(|(_, argument)| asks_for_eventual(argument))
         {
             let on_gossip = Vec::from_iter(questions.extract_if(.., |it| it.needs_gossip));
             lecture.notes.push(format!(
@@ -130,7 +130,7 @@ async fn run_question(
     // Only eventual mode gossips, so such a question ignores the other values of `--consistency`.
     if question.needs_gossip {
         given
-            .lists
+            .given
             .arguments
             .retain(|(flag, argument)| flag != "consistency" || asks_for_eventual(argument));
     }

@@ -38,17 +38,17 @@ pub(super) async fn run(options: &Options) -> Exit {
 /// Runs the comparison. If at least one run finishes, returns the report and the failure, if any, that left it
 /// incomplete.
 pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure>), Failure> {
-    let (args, usage_error) = (&options.args, |error| (Exit::Usage, error));
-    let baseline = args.baseline.as_deref().map(Baseline::read).transpose();
+    let usage_error = |error| (Exit::Usage, error);
+    let baseline = options.baseline.as_deref().map(Baseline::read).transpose();
     let baseline = baseline.map_err(|it| usage_error(with_sources(&it)))?;
     let mut plan = Plan::of(options, baseline.as_ref())
         .map_err(|it| usage_error(options.with_defaults_note(&it)))?;
     check_outputs(options).map_err(usage_error)?;
-    let export = options.more.export.as_deref().map(Export::create).transpose();
+    let export = options.export.as_deref().map(Export::create).transpose();
     let mut export = export.map_err(|it| usage_error(export_failed(it)))?;
 
     // `has_contrast` says that a question has added rows without eager push, only for reference.
-    let (question, has_contrast) = (options.more.question.clone(), options.lists.has_contrast);
+    let (question, has_contrast) = (options.question.clone(), options.has_contrast);
     let mut measured = Measurements { question, has_contrast, ..Measurements::default() };
     let mut failed = match options.endpoint() {
         Some(endpoint) => attach::measure(&endpoint, &mut plan, &mut measured).await.err(),
@@ -62,7 +62,7 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
         return Err(failure);
     }
     measured.command.iter_mut().for_each(|it| options.insert_question_name(it));
-    if cfg!(debug_assertions) && !args.simulate {
+    if cfg!(debug_assertions) && !options.simulate {
         measured.notes.push(NoteKind::Warning.note(UNOPTIMISED));
     }
     if failed.is_some() {
@@ -71,7 +71,7 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
     }
     // Move the runs' remaining per-write traces into `--export`, or drop them without it.
     let exported = measured.runs.iter_mut().try_for_each(|run| Export::take(export.as_mut(), run));
-    let report = Report::of(&plan.config, measured, &args.fail_if, baseline.as_ref());
+    let report = Report::of(&plan.config, measured, &options.fail_if, baseline.as_ref());
     let exported =
         exported.and(export.map_or(Ok(()), |export| export.finish(&Comparison::of(&report))));
     let export_failure = exported.err().map(|error| (Exit::Failed, export_failed(error)));
@@ -82,11 +82,11 @@ fn write_report(options: &Options, report: &Report) -> Result<Exit, String> {
     // `columns` is the terminal's width, or `None` for a pipe or file. A terminal gets the short table, and so does a
     // question (a predefined comparison) or `--short`. `--wide` always selects the full table.
     let text = |columns| match columns {
-        Some(columns) if !options.more.wide => report.brief_text(columns),
-        None if options.more.short || options.more.question.is_some() && !options.more.wide => {
+        Some(columns) if !options.wide => report.brief_text(columns),
+        None if options.short || options.question.is_some() && !options.wide => {
             report.brief_text(COLUMNS_DEFAULT)
         }
-        _ => report.wide_text(columns, options.more.wide),
+        _ => report.wide_text(columns, options.wide),
     };
     let html = || html::render(&[Comparison::of(report)]);
     write_outputs(options, &text, &|| report.json(), &|to| report.write_csv(to), &html)

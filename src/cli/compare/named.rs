@@ -29,8 +29,8 @@ pub(super) fn with_defaults(
     // The defaults differ with `--attach`, which is given if there is an `endpoint`.
     let defaults =
         question.default_flags(user_options.endpoint().is_some()).split(' ').filter(is_unset);
-    // `lists.arguments` has the user's command line, with each value as a complete `--flag=value` argument.
-    let user_arguments = user_options.lists.arguments.iter().map(|(_, argument)| argument.clone());
+    // `given.arguments` has the user's command line, with each value as a complete `--flag=value` argument.
+    let user_arguments = user_options.given.arguments.iter().map(|(_, argument)| argument.clone());
     let arguments = user_arguments.chain(defaults.map(Into::into));
     let parser = Options::augment_args(Command::new("compare").no_binary_name(true));
     let parsed =
@@ -41,10 +41,10 @@ pub(super) fn with_defaults(
         let cause = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
         user_options.with_defaults_note(cause)
     })?;
-    options.more.question = Some(question.name.to_owned());
+    options.question = Some(question.name.to_owned());
     // A *contrast* is a strategy that the question's defaults add only for reference, and that the fixed bounds of
     // `--fail-if` skip. `--strategies` replaces those defaults, and with them the contrast.
-    options.lists.has_contrast =
+    options.has_contrast =
         question.fails_node && user_options.endpoint().is_none() && !given.contains(&"strategies");
     Ok(options)
 }
@@ -53,7 +53,7 @@ pub(super) fn with_defaults(
 /// not an error, because a host may really have that name.
 pub(super) fn argument_order_hint(options: &Options) -> Option<String> {
     let mut names = LECTURE.iter().map(|it| it.name).chain([lecture::KIND]);
-    let arguments = &options.lists.arguments;
+    let arguments = &options.given.arguments;
     let name = names.find(|name| {
         arguments.iter().any(|(_, argument)| *argument == *format!("--attach={name}"))
     })?;
@@ -65,7 +65,7 @@ pub(super) fn argument_order_hint(options: &Options) -> Option<String> {
 impl Options {
     /// Returns the question that NAME selects; `None` without a name, and for `lecture`.
     pub(super) fn question(&self) -> Option<&'static Question> {
-        Question::by_name(self.more.question.as_deref()?)
+        Question::by_name(self.question.as_deref()?)
     }
 
     /// Appends the question's default flags to an error, because one of them may be its cause.
@@ -79,7 +79,7 @@ impl Options {
 
     /// Inserts the question's name into the command that repeats a comparison.
     pub(super) fn insert_question_name(&self, command: &mut String) {
-        if let Some(name) = &self.more.question {
+        if let Some(name) = &self.question {
             *command = command.replacen("compare", &format!("compare {name}"), 1);
         }
     }

@@ -1,168 +1,140 @@
-//! All flags of `quorumor compare`. `Options` combines three parts:
-//!
-//! - `args`: the released `CompareArgs`, whose fields cannot change without breaking the public API.
-//! - `more`: the flags that `CompareArgs` lacks.
-//! - `lists`: the values of those flags of `CompareArgs` that accept more than their fields can hold. For example, the
-//!   field `rate` is one number, but `--rate` takes a list.
+//! All flags of `quorumor compare`.
 //!
 //! An *axis* is a flag with a list of values to compare, and a *question* is a named, predefined comparison.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Args, Command, FromArgMatches, value_parser};
+use clap::{ArgGroup, Args};
 
-use super::CompareArgs;
+use super::given::GivenFlags;
 use crate::cli::client::{Credentials, Endpoint, HttpAddress};
 use crate::cli::instance::InstanceFlag;
 use crate::cli::settings::parse;
-use crate::lab::plan::axes::{Axes, ConsistencyChoice, Down, GossipMethod};
+use crate::lab::plan::axes::{ConsistencyChoice, Down, GossipMethod};
 use crate::lab::plan::challenge::Challenge;
 use crate::lab::plan::mix::Mix;
 use crate::lab::plan::read_at::ReadAt;
+use crate::lab::summary::threshold::Threshold;
 use crate::protocol::profile::topology::Topology;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::VOTERS_MAX;
 
-// The `mut_arg` attributes let two flags of `CompareArgs` accept more values. `--consistency` takes a
-// `ConsistencyChoice`: a mode, or eventual mode with a guarantee such as `session`. `--strategies` takes a
-// `GossipMethod`, which includes the variants in `STRATEGIES_HELP`.
+/// Measures how long writes take to reach all peers, and what that costs.
+///
+/// Runs whole clusters in this process, over real QUIC links shaped by a profile (or in virtual
+/// time with --simulate), for every combination of --consistency, --strategies, --profiles and
+/// --nodes, issues writes at a fixed rate and reports when the last node had each of them.
 #[derive(Debug, Clone, Args)]
-#[command(mut_arg("consistency", |arg| arg.default_value(None).value_parser(value_parser!(ConsistencyChoice)).help(CONSISTENCY_HELP)))]
-#[command(mut_arg("strategies", |arg| arg.value_parser(value_parser!(GossipMethod)).help(STRATEGIES_HELP)))]
 #[command(mut_arg("instance", |arg| arg.env(None).requires("attach")))]
-#[command(mut_args(allow_list))]
 #[command(group(ArgGroup::new("scaling").args(["peak", "question"]).multiple(true)))]
 pub(crate) struct Options {
-    // `lists` must come first, because it removes its values from the matches before `args` reads the rest.
+    // This must come first, because the other fields remove their values from the matches.
     #[command(flatten)]
-    pub(super) lists: ListFlags,
+    pub(super) given: GivenFlags,
 
-    #[command(flatten)]
-    pub(super) args: CompareArgs,
-
-    #[command(flatten)]
-    pub(super) more: ExtraCompareFlags,
-}
-
-const CONSISTENCY_HELP: &str = "Consistency: eventual, strong, or eventual mode in which a reader waits for its \
-    own write (session) or a writer for a majority (majority). Strong mode runs with the first strategy only \
-    [default: eventual,strong]";
-
-const STRATEGIES_HELP: &str = "Gossip strategies: push, pull or push-pull, with eager+ in front to also push each \
-    write at once, or classic- for rounds in step with --fanout random partners (1 by default); or \
-    rumor:K, which loses interest with probability 1/K [default: eager+push-pull,push-pull]";
-
-/// Lets `--interval`, `--fanout` and `--rate` take a comma-separated list.
-fn allow_list(arg: Arg) -> Arg {
-    match arg.get_id().as_str() {
-        "interval" | "fanout" | "rate" => {
-            arg.value_delimiter(',').action(ArgAction::Append).value_name("LIST")
-        }
-        _ => arg,
-    }
-}
-
-/// The values that do not fit the field types of [`CompareArgs`], such as a list for `--rate`, and a record of which
-/// flags were given. A list is empty unless its flag was given.
-#[derive(Debug, Clone, Default)]
-pub(super) struct ListFlags {
-    pub(super) axes: Axes,
-    /// A warning for each list that could be meant as one number with a thousands separator, such as `--rate 1,000`.
-    pub(super) ambiguity_warnings: Vec<String>,
-    /// The ids of the flags on the command line.
-    pub(super) given_ids: Vec<String>,
-    /// Each value on the command line, as the flag's name and a complete `--flag=value` argument.
-    pub(super) arguments: Vec<(String, OsString)>,
     /// Whether the question has added strategies without eager push only as a contrast, and the user has not chosen
     /// them. The report rows of those strategies are exempt from the fixed thresholds of `--fail-if`.
+    #[arg(skip)]
     pub(super) has_contrast: bool,
-}
 
-impl FromArgMatches for ListFlags {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Self::from_arg_matches_mut(&mut matches.clone())
-    }
+    /// Runs a short comparison: 5 nodes, 2 profiles, 2 strategies, few writes.
+    ///
+    /// Changes only defaults; other flags override it.
+    #[arg(long)]
+    pub(super) quick: bool,
 
-    fn from_arg_matches_mut(matches: &mut ArgMatches) -> Result<Self, clap::Error> {
-        /// Returns a flag's values, or none if it has only its default.
-        fn given_values<T: Copy + Send + Sync + 'static>(
-            matches: &ArgMatches,
-            flag: &str,
-        ) -> Vec<T> {
-            let values = matches
-                .get_many(flag)
-                .filter(|_| matches.value_source(flag) != Some(ValueSource::DefaultValue));
-            values.into_iter().flatten().copied().collect()
-        }
-        let ambiguity_warning = |flag: &str| {
-            let values: Vec<_> = matches.get_raw(flag)?.filter_map(|it| it.to_str()).collect();
-            // A thousands separator would be followed by exactly three digits.
-            let is_ambiguous = values.len() > 1 && values[1..].iter().all(|it| it.len() == 3);
-            is_ambiguous.then(|| {
-                format!(
-                    "--{flag} is a list: comparing {}. For one number, leave out the comma.",
-                    values.join(" and ")
-                )
-            })
-        };
-        let ambiguity_warnings = ["rate", "nodes", "missed", "fanout"]
-            .into_iter()
-            .filter_map(ambiguity_warning)
-            .collect();
-        let ids = matches.ids().map(ToString::to_string);
-        let given_ids =
-            ids.filter(|id| matches.value_source(id) == Some(ValueSource::CommandLine)).collect();
-        let arguments = given_arguments(matches);
-        let axes = Axes {
-            // Remove these two from the matches, because `CompareArgs` would read them as its narrower types.
-            consistencies: matches.remove_many("consistency").into_iter().flatten().collect(),
-            methods: matches.remove_many("strategies").into_iter().flatten().collect(),
-            intervals: given_values(matches, "interval"),
-            fanouts: given_values(matches, "fanout"),
-            rates: given_values(matches, "rate"),
-            ..Axes::default()
-        };
-        Ok(Self { axes, ambiguity_warnings, given_ids, arguments, has_contrast: false })
-    }
+    /// Gossip strategies: push, pull or push-pull, with eager+ in front to also push each write at once, or classic- for
+    /// rounds in step with --fanout random partners (1 by default); or rumor:K, which loses interest with probability
+    /// 1/K [default: eager+push-pull,push-pull].
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    pub(super) strategies: Vec<GossipMethod>,
 
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|lists| *self = lists)
-    }
-}
+    /// Network profiles: built-in names or .toml files [default: loopback,lan].
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    pub(super) profiles: Option<Vec<String>>,
 
-/// Rebuilds the command line for `ListFlags::arguments`: one `--flag=value` per value, without the question's name.
-fn given_arguments(matches: &ArgMatches) -> Vec<(String, OsString)> {
-    let mut arguments = Vec::new();
-    for flag in Options::augment_args(Command::new("compare")).get_arguments() {
-        let id = flag.get_id().as_str();
-        let is_given = matches.value_source(id) == Some(ValueSource::CommandLine);
-        let Some(long) = flag.get_long().filter(|_| is_given) else { continue };
-        for value in matches.get_raw(id).into_iter().flatten() {
-            let mut argument = OsString::from(format!("--{long}"));
-            if flag.get_action().takes_values() {
-                argument.extend(["=".as_ref(), value]);
-            }
-            arguments.push((long.to_owned(), argument));
-        }
-    }
-    arguments
-}
+    /// The cluster sizes [default: the profile's own if it names one, else 3,5; with --quick: 5].
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    #[arg(value_parser = parse::count)]
+    pub(super) nodes: Option<Vec<usize>>,
 
-/// `ListFlags` defines no flags of its own. It only reads those of `CompareArgs`.
-impl Args for ListFlags {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
+    /// Consistency: eventual, strong, or eventual mode in which a reader waits for its own write (session) or a writer
+    /// for a majority (majority). Strong mode runs with the first strategy only [default: eventual,strong].
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    pub(super) consistency: Vec<ConsistencyChoice>,
 
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
-}
+    /// Writes in each run, over all nodes [default: 500; with --quick: 300; or enough to last through the faults].
+    #[arg(long, value_name = "N")]
+    pub(super) writes: Option<usize>,
 
-#[derive(Debug, Clone, Default, Args)]
-pub(super) struct ExtraCompareFlags {
+    /// Writes per second across all nodes, issued without waiting for replies [default: 200; with
+    /// --quick: 300].
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    pub(super) rate: Vec<f64>,
+
+    /// Issue writes evenly spaced rather than as a Poisson process.
+    #[arg(long)]
+    pub(super) even: bool,
+
+    /// Number of distinct keys. Conflicts count the writes discarded for a concurrent one, so in a partition only
+    /// each side's last write to a key counts.
+    #[arg(long, value_name = "N", default_value_t = 1_000)]
+    pub(super) keys: usize,
+
+    /// Size of each value, such as 100, 1kb (1000 bytes) or 1KiB (1024 bytes).
+    #[arg(long, value_name = "SIZE", default_value_t = 100, value_parser = parse::bytes)]
+    pub(super) values: usize,
+
+    /// Time between anti-entropy rounds [default: 100ms].
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse::duration)]
+    pub(super) interval: Vec<Duration>,
+
+    /// Number of peers that receive each eager push [default: the node's default].
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    pub(super) fanout: Vec<usize>,
+
+    /// Number of runs per configuration.
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    pub(super) runs: usize,
+
+    /// Random seed of the workload; each run derives its own from it.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub(super) seed: u64,
+
+    /// Time to wait for convergence after the last write, or the last return of a failed node.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse::duration)]
+    pub(super) deadline: Duration,
+
+    /// Run in deterministic virtual time, which supports thousands of nodes.
+    #[arg(long)]
+    pub(super) simulate: bool,
+
+    /// Write every run and the summaries as JSON to FILE, or to standard output if it is -.
+    #[arg(long, value_name = "FILE")]
+    #[arg(value_parser = parse::path())]
+    pub(super) json: Option<PathBuf>,
+
+    /// Write one line per run as CSV to FILE, or to standard output if it is -.
+    #[arg(long, value_name = "FILE")]
+    #[arg(value_parser = parse::path())]
+    pub(super) csv: Option<PathBuf>,
+
+    /// Fail (exit code 5) if a condition holds: p99>500ms, lost>0, ack.p50>=2ms, p99>1.2x (times
+    /// the baseline); may be repeated, or list several.
+    ///
+    /// Metrics: p50, p90, p99, max (from acknowledgement to all), ack.p50 ... (to acknowledgement),
+    /// issue.p50 ... (from issue to all), lost, diverged, unfinished, conflicts,
+    /// messages_per_write, bytes_per_write, acked_per_second. Operators: > >= < <= ==. Units: us,
+    /// ms (assumed), s for times, x for multiples of the baseline.
+    #[arg(long, value_name = "CONDITION", value_delimiter = ',')]
+    pub(super) fail_if: Vec<Threshold>,
+
+    /// Show ratios to an earlier comparison's --json (exit code 8 if it has too few samples).
+    #[arg(long, value_name = "FILE")]
+    #[arg(value_parser = parse::path())]
+    pub(super) baseline: Option<PathBuf>,
+
     /// A question to answer. Flags override its defaults.
     #[arg(value_name = "NAME", value_parser = super::named::name_parser())]
     #[arg(conflicts_with_all = ["program", "against"])]
@@ -302,53 +274,27 @@ fn parse_loss(text: &str) -> Result<f64, String> {
     percent.map(f64::abs).ok_or("expected a percentage from 0% to 50%, such as 5%".to_owned())
 }
 
-/// For callers of the public `compare::run`, which have no command line.
-impl From<CompareArgs> for Options {
-    fn from(args: CompareArgs) -> Self {
-        let levels = args.consistency.iter().map(|mode| (*mode).into()).collect();
-        // If a flag of the load was not given, `compare` takes its value from the `--baseline` report. So mark the
-        // caller's values as given. `keys` and `values` always count as given, because their defaults cannot be told
-        // from the caller's values.
-        let load = [
-            args.writes.and(Some("writes")),
-            args.rate.and(Some("rate")),
-            Some("keys"),
-            Some("values"),
-        ];
-        let given_ids = load.into_iter().flatten().map(str::to_owned).collect();
-        Self {
-            lists: ListFlags {
-                axes: Axes { consistencies: levels, ..Axes::default() },
-                given_ids,
-                ..ListFlags::default()
-            },
-            args,
-            more: ExtraCompareFlags::default(),
-        }
-    }
-}
-
 impl Options {
     pub(super) fn is_given(&self, id: &str) -> bool {
-        self.lists.given_ids.iter().any(|it| it == id)
+        self.given.ids.iter().any(|it| it == id)
     }
 
     /// The names of the flags on the command line.
     pub(super) fn flags(&self) -> impl Iterator<Item = &str> {
-        self.lists.arguments.iter().map(|(name, _)| name.as_str())
+        self.given.arguments.iter().map(|(name, _)| name.as_str())
     }
 
     /// The node to attach to, if any.
     pub(super) fn endpoint(&self) -> Option<Endpoint> {
         Some(Endpoint {
-            address: self.more.attach.clone()?,
-            instance: self.more.instance,
-            credentials: self.more.credentials.clone(),
+            address: self.attach.clone()?,
+            instance: self.instance,
+            credentials: self.credentials.clone(),
         })
     }
 
     /// The files to write; `-` is standard output.
     pub(super) fn outputs(&self) -> impl Iterator<Item = &PathBuf> {
-        [&self.args.json, &self.args.csv, &self.more.html].into_iter().flatten()
+        [&self.json, &self.csv, &self.html].into_iter().flatten()
     }
 }

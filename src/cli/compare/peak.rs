@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_lite::{StreamExt, future};
 
 use super::{
-    COLUMNS_DEFAULT, CompareArgsError, Options, UNOPTIMISED, check_bounds, check_distinct,
+    COLUMNS_DEFAULT, Options, OptionsError, UNOPTIMISED, check_bounds, check_distinct,
     check_outputs, runs_bar, write_outputs,
 };
 use crate::cli::Exit;
@@ -99,7 +99,7 @@ pub(super) async fn measure(options: &Options) -> Result<Report, String> {
     let mut plan = Plan::of(options).map_err(|it| options.with_defaults_note(&it))?;
     check_outputs(options)?;
     options.insert_question_name(&mut plan.command);
-    let mut report = Report::new(plan.command.clone(), options.more.question.clone());
+    let mut report = Report::new(plan.command.clone(), options.question.clone());
     report.notes.clone_from(&plan.notes);
     report.error = plan.measure(&mut report).await.err();
     Ok(report)
@@ -108,29 +108,28 @@ pub(super) async fn measure(options: &Options) -> Result<Report, String> {
 impl Plan {
     /// Validates the flags, applies the defaults, and lists every combination of their values.
     fn of(options: &Options) -> Result<Self, String> {
-        let Options { args, more, lists } = options;
         check_flags(options)?;
         let modes = given_or_default(
-            &Vec::from_iter(lists.axes.consistencies.iter().map(|it| it.mode)),
+            &Vec::from_iter(options.consistency.iter().map(|it| it.mode)),
             &[Consistency::Eventual],
         );
-        let workloads = given_or_default(&more.workload, &[Mix::YcsbA, Mix::YcsbC]);
+        let workloads = given_or_default(&options.workload, &[Mix::YcsbA, Mix::YcsbC]);
         let cluster_sizes = given_or_default(
-            args.nodes.as_deref().unwrap_or_default(),
+            options.nodes.as_deref().unwrap_or_default(),
             // A comparison of thread counts runs on one node by default.
-            if more.threads.len() > 1 { &[1] } else { &[1, 3, 6] },
+            if options.threads.len() > 1 { &[1] } else { &[1, 3, 6] },
         );
-        let mut threads = given_or_default(&more.threads, &[1]);
+        let mut threads = given_or_default(&options.threads, &[1]);
         threads.sort_unstable();
         check_values(options, &modes, &workloads, &cluster_sizes, &threads)
             .map_err(|it| it.to_string())?;
         let layout = parse::layout(
-            more.shards,
-            more.replicas.or(more.shards.map(|_| Layout::REPLICAS_DEFAULT)),
+            options.shards,
+            options.replicas.or(options.shards.map(|_| Layout::REPLICAS_DEFAULT)),
         )?;
         let exceeds_all_sizes =
             |replicas: &usize| cluster_sizes.iter().all(|nodes| nodes < replicas);
-        if let Some(replicas) = more.replicas.filter(exceeds_all_sizes) {
+        if let Some(replicas) = options.replicas.filter(exceeds_all_sizes) {
             return Err(format!("--replicas {replicas} needs as many nodes: raise --nodes"));
         }
 
@@ -156,10 +155,10 @@ impl Plan {
             }
         }
         let (keys, value_bytes, seed, deadline) =
-            (args.keys, args.values, args.seed, args.deadline);
-        let duration = if args.quick { RUN_DURATION_QUICK } else { RUN_DURATION };
-        // Here the default is one run, not that of `CompareArgs`.
-        let runs = if options.is_given("runs") { args.runs } else { 1 };
+            (options.keys, options.values, options.seed, options.deadline);
+        let duration = if options.quick { RUN_DURATION_QUICK } else { RUN_DURATION };
+        // Here the default is one run, not that of the flag.
+        let runs = if options.is_given("runs") { options.runs } else { 1 };
         let mut command = format!(
             "quorumor compare --peak --consistency {} --workload {} --nodes {} --threads {} --keys {keys} \
              --values {value_bytes} --runs {runs} --seed {seed} --deadline {}",
@@ -172,7 +171,7 @@ impl Plan {
         command.extend(
             layout.map(|it| format!(" --shards {} --replicas {}", it.shards(), it.replicas())),
         );
-        command.extend(args.quick.then_some(" --quick"));
+        command.extend(options.quick.then_some(" --quick"));
         let requests =
             (SEQUENCE_REQUESTS_PER_KEY * keys).clamp(SEQUENCE_REQUESTS_MIN, SEQUENCE_REQUESTS_MAX);
         let load = Load { keys, value_bytes, requests, seed, duration, deadline };
@@ -235,10 +234,10 @@ fn check_flags(options: &Options) -> Result<(), String> {
         ));
     }
     // The values of `--consistency` with a guarantee are `session` and `majority`.
-    if options.lists.axes.consistencies.iter().any(|it| it.guarantee.is_some()) {
+    if options.consistency.iter().any(|it| it.guarantee.is_some()) {
         return Err("--peak takes only eventual and strong for --consistency".to_owned());
     }
-    if options.more.workload.contains(&Mix::Append) {
+    if options.workload.contains(&Mix::Append) {
         return Err(
             "--workload append has one writer at a fixed rate: leave it or --peak out".to_owned()
         );
@@ -252,21 +251,21 @@ fn check_values(
     workloads: &[Mix],
     cluster_sizes: &[usize],
     threads: &[usize],
-) -> Result<(), CompareArgsError> {
-    let args = super::CompareArgs { consistency: modes.to_vec(), ..options.args.clone() };
+) -> Result<(), OptionsError> {
     cluster_sizes
         .iter()
         .try_for_each(|it| check_bounds("--nodes", *it, 1, NODES_MAX, "nodes with --peak"))?;
-    check_bounds("--keys", args.keys, 1, SEQUENCE_REQUESTS_MAX, "keys with --peak")?;
+    check_bounds("--keys", options.keys, 1, SEQUENCE_REQUESTS_MAX, "keys with --peak")?;
     // Build the usual configuration only for its checks of the remaining numbers.
-    args.config()?;
+    options.config()?;
+    check_distinct("--consistency", modes)?;
     check_distinct("--workload", workloads)?;
     check_distinct("--threads", threads)?;
     if cluster_sizes
         .iter()
-        .any(|nodes| (nodes * args.keys) as u64 * args.values as u64 > DATA_BYTES_MAX)
+        .any(|nodes| (nodes * options.keys) as u64 * options.values as u64 > DATA_BYTES_MAX)
     {
-        return Err(CompareArgsError::Together(
+        return Err(OptionsError::Together(
             "the nodes would hold over 1 GB together: lower --keys, --values or --nodes",
         ));
     }

@@ -5,9 +5,6 @@
 //! that speaks the Redis protocol (`--against`), or a user's own node program for Maelstrom's broadcast protocol
 //! (`--program`).
 //!
-//! The parsed flags are in three groups. `options.args` is the public `CompareArgs`, `options.lists` has the values
-//! that do not fit its fields, such as a list of rates, and `options.more` has the remaining flags.
-//!
 //! `Axes` has one list for each axis: `consistencies` is `--consistency`, `methods` is `--strategies` and `workloads`
 //! is `--workload`. Such a list is empty if its flag was not given. `Axes::varies_gossip` says whether the axes compare
 //! something that only eventual mode has: topologies, rumors, classic rounds, or several intervals or fan-outs.
@@ -22,8 +19,8 @@ use bytesize::ByteSize;
 use humantime::format_duration;
 
 use super::{
-    CompareArgs, CompareArgsError, NODES_SIMULATED_MAX, Options, WRITES_MAX, check_bounds,
-    check_distinct, check_numbers, out_of_bounds,
+    NODES_SIMULATED_MAX, Options, OptionsError, WRITES_MAX, check_bounds, check_distinct,
+    check_numbers, out_of_bounds,
 };
 use crate::cli::settings::parse;
 use crate::lab::plan::axes::{Axes, Down};
@@ -82,12 +79,12 @@ impl Plan {
     /// Builds the plan for these flags. `baseline` is an earlier report to compare with. Load parameters that the user
     /// did not give may come from it.
     pub(super) fn of(options: &Options, baseline: Option<&Baseline>) -> Result<Self, String> {
-        let (extra_flags, is_attached) = (&options.more, options.endpoint().is_some());
+        let is_attached = options.endpoint().is_some();
         let mut axes = requested_axes(options)?;
         let stores =
-            extra_flags.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
+            options.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
         check_axes(&axes, &stores, is_attached).map_err(|error| error.to_string())?;
-        let mut config = build_config(&options.args, &axes).map_err(|error| error.to_string())?;
+        let mut config = build_config(options, &axes).map_err(|error| error.to_string())?;
         if let Some(question) = options.question().filter(|_| !is_attached) {
             (question.adjust)(&mut config, options.is_given("deadline"));
             config.deadline = config.deadline.min(super::DURATION_MAX);
@@ -102,7 +99,7 @@ impl Plan {
         drop_points_without_backup(&mut points)?;
         notes.extend(drop_points_without_non_voter(&mut points, is_attached)?);
         drop_points_without_survivors(&mut points);
-        notes.extend(limit_strong_mode(&options.args, &axes, &mut points));
+        notes.extend(limit_strong_mode(options, &axes, &mut points));
         for point in &points {
             check_point(point).map_err(|error| error.to_string())?;
             check_faults(point)?;
@@ -173,25 +170,28 @@ impl Plan {
 
 /// The axes that the flags give, before any default list is added.
 fn requested_axes(options: &Options) -> Result<Axes, String> {
-    let extra_flags = &options.more;
-    let replicas = extra_flags.replicas.or(extra_flags.shards.map(|_| Layout::REPLICAS_DEFAULT));
+    let replicas = options.replicas.or(options.shards.map(|_| Layout::REPLICAS_DEFAULT));
     Ok(Axes {
-        voter_counts: extra_flags.voters.clone(),
+        voter_counts: options.voters.clone(),
         // Without `--nodes`, each value of `--voters` also sets the cluster size, so that every node votes.
-        all_nodes_vote: !extra_flags.voters.is_empty() && options.args.nodes.is_none(),
-        programs: extra_flags.program.clone(),
-        workloads: extra_flags.workload.clone(),
-        read_at: extra_flags.read_at.clone(),
-        losses: extra_flags.loss.clone(),
-        failures: extra_flags.down.clone(),
-        topologies: extra_flags.topology.clone(),
-        missed_write_counts: extra_flags.missed.clone(),
-        clocks: extra_flags.clock.clone(),
-        layout: parse::layout(extra_flags.shards, replicas)?,
+        all_nodes_vote: !options.voters.is_empty() && options.nodes.is_none(),
+        programs: options.program.clone(),
+        workloads: options.workload.clone(),
+        read_at: options.read_at.clone(),
+        losses: options.loss.clone(),
+        failures: options.down.clone(),
+        topologies: options.topology.clone(),
+        missed_write_counts: options.missed.clone(),
+        clocks: options.clock.clone(),
+        layout: parse::layout(options.shards, replicas)?,
         failing_node_has_clients: options.question().is_some_and(|it| it.fails_node),
         cuts_network: options.question().is_some_and(|it| it.cuts_network),
         needs_gossip: options.question().is_some_and(|it| it.needs_gossip),
-        ..options.lists.axes.clone()
+        consistencies: options.consistency.clone(),
+        methods: options.strategies.clone(),
+        intervals: options.interval.clone(),
+        fanouts: options.fanout.clone(),
+        rates: options.rate.clone(),
     })
 }
 
@@ -252,7 +252,7 @@ fn drop_points_without_survivors(points: &mut Vec<Point>) {
 /// For a large cluster, `build_config` has normally removed strong mode already, and only the note remains to be
 /// written. With `--fail-if`, `build_config` keeps strong mode, and this function drops the strong points that do not
 /// fit into memory.
-fn limit_strong_mode(args: &CompareArgs, axes: &Axes, points: &mut Vec<Point>) -> Option<String> {
+fn limit_strong_mode(args: &Options, axes: &Axes, points: &mut Vec<Point>) -> Option<String> {
     // `--voters` selects strong mode, and axes that vary gossip select eventual mode. That counts as the user's choice.
     let may_leave_out = uses_large_cluster_defaults(args, axes)
         && axes.voter_counts.is_empty()
@@ -280,49 +280,48 @@ fn store_points(stores: &[Store], axes: &Axes, config: &CompareConfig) -> Vec<Po
 
 /// Whether the defaults for large clusters apply: a size exceeds [`FULL_DEFAULTS_NODES_MAX`], and `--consistency` is
 /// not given.
-fn uses_large_cluster_defaults(args: &CompareArgs, axes: &Axes) -> bool {
+fn uses_large_cluster_defaults(args: &Options, axes: &Axes) -> bool {
     args.nodes.iter().flatten().any(|nodes| *nodes > FULL_DEFAULTS_NODES_MAX)
         && axes.consistencies.is_empty()
 }
 
-/// Like `CompareArgs::config`, but with defaults that suit the axes.
+/// Like `Options::config`, but with defaults that suit the axes.
 ///
 /// Large clusters get fewer modes, profiles and writes. A comparison that varies more than modes and strategies gets
 /// only one profile, strategy and size by default, to limit the combinations.
-fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsError> {
-    let mut args = CompareArgs {
-        consistency: vec![Consistency::Eventual, Consistency::Strong],
-        ..args.clone()
-    };
-    if uses_large_cluster_defaults(&args, axes) {
-        // Keep strong mode if `--fail-if` has conditions to check it against.
-        if args.fail_if.is_empty() {
-            args.consistency = vec![Consistency::Eventual];
-        }
+fn build_config(args: &Options, axes: &Axes) -> Result<CompareConfig, OptionsError> {
+    let (mut args, is_large) = (args.clone(), uses_large_cluster_defaults(args, axes));
+    if is_large {
         args.profiles.get_or_insert_with(|| vec!["lan".to_owned()]);
         args.writes.get_or_insert(LARGE_CLUSTER_WRITES);
     }
+    let config_of = |args: &Options| {
+        let mut config = args.config()?;
+        // Keep strong mode if `--fail-if` has conditions to check it against.
+        if is_large && args.fail_if.is_empty() {
+            config.consistency = vec![Consistency::Eventual];
+        }
+        Ok::<_, OptionsError>(config)
+    };
     if !axes.varies_beyond_strategies() {
-        return args.config();
+        return config_of(&args);
     }
     // Programs are measured by polling, which is too coarse for the latencies of a LAN. They get the slower links of
     // the Gossip Glomers exercises.
     let profile = if axes.programs.is_empty() { "lan" } else { "glomers" };
     args.profiles.get_or_insert_with(|| vec![profile.to_owned()]);
     // Some flags bring their own default load. The user's value wins, and then the first default that applies.
-    args.rate = args.rate.or(axes.missed_write_counts.first().map(|_| CATCH_UP_RATE));
-    args.rate = args.rate.or(axes.programs.first().map(|_| PROGRAM_RATE));
+    args.rate.extend(axes.missed_write_counts.first().map(|_| CATCH_UP_RATE));
+    args.rate.extend(axes.programs.first().map(|_| PROGRAM_RATE));
     args.writes = args.writes.or(axes.programs.first().map(|_| PROGRAM_WRITES));
     let has_append_workload = axes.workloads.contains(&Mix::Append);
-    args.rate = args.rate.or(has_append_workload.then_some(APPEND_RATE));
+    args.rate.extend(has_append_workload.then_some(APPEND_RATE));
     args.writes = args.writes.or(has_append_workload.then_some(APPEND_WRITES));
-    args.rate = args.rate.or(axes.read_at.first().map(|_| READ_AT_RATE));
+    args.rate.extend(axes.read_at.first().map(|_| READ_AT_RATE));
     args.writes = args.writes.or(axes.read_at.first().map(|_| READ_AT_WRITES));
     args.nodes = args.nodes.or(axes.voter_counts.iter().max().map(|voters_max| vec![*voters_max]));
-    let mut config = args.config()?;
-    if args.strategies.is_none() {
-        config.strategies.truncate(1);
-    }
+    let mut config = config_of(&args)?;
+    config.strategies.truncate(1);
     // Gossip's parameters and programs do not apply to strong mode, so keep only the first mode, which is eventual.
     if axes.varies_gossip() || !axes.programs.is_empty() {
         config.consistency.truncate(1);
@@ -388,7 +387,7 @@ fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Res
     let reason = match () {
         () if axes.programs.is_empty() => return Ok(()),
         () if config.simulate => "runs in real time, with timers of its own: leave out --simulate",
-        () if options.endpoint().is_some() || !options.more.against.is_empty() => {
+        () if options.endpoint().is_some() || !options.against.is_empty() => {
             "runs on emulated links, not on those of running servers: leave out --attach and --against"
         }
         () if has_faults => {
@@ -404,11 +403,11 @@ fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Res
 }
 
 /// Rejects lists that have duplicates or contradict each other, and values of `--missed` that are out of bounds.
-fn check_axes(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), CompareArgsError> {
+fn check_axes(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), OptionsError> {
     fn check_no_duplicates<T: PartialEq + std::fmt::Display>(
         flag: &'static str,
         list: &[T],
-    ) -> Result<(), CompareArgsError> {
+    ) -> Result<(), OptionsError> {
         if list.is_empty() { Ok(()) } else { check_distinct(flag, list) }
     }
     check_no_duplicates("--consistency", &axes.consistencies)?;
@@ -442,7 +441,7 @@ fn check_axes(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), Co
 }
 
 /// Rejects the lists that cannot be used together.
-fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArgsError> {
+fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), OptionsError> {
     // Without `--consistency`, `--voters` selects strong mode alone, and varying gossip selects eventual mode alone.
     // With none of these, both modes run. Note that `all` is true if `consistencies` is empty.
     let runs_only_strong = axes.consistencies.len() + axes.voter_counts.len() > 0
@@ -451,7 +450,7 @@ fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArg
         || axes.consistencies.iter().any(|level| level.mode == Consistency::Strong);
     let has_session =
         axes.consistencies.iter().any(|level| level.guarantee == Some(Guarantee::Session));
-    Err(CompareArgsError::Together(match () {
+    Err(OptionsError::Together(match () {
         () if runs_only_strong && axes.varies_gossip() => {
             "strong mode does not gossip its writes, so topologies, rumors, classic rounds and lists of --interval or --fanout \
              change nothing: add eventual to --consistency"
@@ -498,7 +497,7 @@ fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArg
 }
 
 /// Checks the bounds of a point's numbers, some of which depend on its cluster's size.
-fn check_point(point: &Point) -> Result<(), CompareArgsError> {
+fn check_point(point: &Point) -> Result<(), OptionsError> {
     let nodes = point.configuration.nodes;
     check_numbers(&point.config)?;
     check_bounds("--down", point.conditions.down, 0, nodes - 1, "nodes, since one must stay up")?;

@@ -117,7 +117,7 @@ fn live_replicas(replicas: &AttachedReplicas) -> Vec<Arc<Replica>> {
 }
 
 /// A callback that runs after every sync, and when the journal stops or resumes, until this handle is dropped.
-pub struct Journaled(Box<dyn Fn() + Send + std::marker::Sync>);
+pub(crate) struct Journaled(Box<dyn Fn() + Send + std::marker::Sync>);
 
 impl fmt::Debug for Journaled {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

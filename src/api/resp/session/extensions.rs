@@ -5,7 +5,7 @@
 //! calls that id a `stamp`. At another node, `QUORUMOR.WAITFOR` waits until that write has arrived, so that a client
 //! that moves between nodes reads its own writes.
 
-use crate::api::resp::completions::{Found, WaitResult};
+use crate::api::resp::completions::Found;
 use crate::api::resp::shared::{Shared, is_partitioned_node};
 use crate::api::resp::write_id::WriteIdFormat;
 use std::time::{Duration, Instant};
@@ -58,8 +58,7 @@ impl Session {
         let Some(timeout) = parse_timeout(arguments.at(2), replies) else {
             return SessionFlow::Continue;
         };
-        self.wait_target.shard = Some(shard);
-        SessionFlow::Wait(Wait { until: Until::Here(dot), timeout })
+        SessionFlow::Wait(Wait { until: Until::Here(shard, dot), timeout })
     }
 
     /// `QUORUMOR.TRACE [stamp]`: asks every replica of a write's shard whether it holds the write.
@@ -81,8 +80,10 @@ impl Session {
         let Ok((shard, dot)) = write.map_err(|error| replies.error(error)) else {
             return SessionFlow::Continue;
         };
-        self.wait_target.shard = Some(shard);
-        SessionFlow::Wait(Wait { until: Until::Everywhere(dot), timeout: Some(TRACE_TIMEOUT) })
+        SessionFlow::Wait(Wait {
+            until: Until::Everywhere(shard, dot),
+            timeout: Some(TRACE_TIMEOUT),
+        })
     }
 }
 
@@ -100,14 +101,10 @@ pub(super) fn parse_timeout(text: &[u8], replies: &mut Replies) -> Option<Option
     Some((milliseconds > 0).then_some(Duration::from_millis(milliseconds)))
 }
 
-/// Answers `QUORUMOR.TRACE` with one map per replica. `arrivals` has, in the same order, when the write arrived there.
-pub(super) fn reply_holders(
-    holders: &[Holder],
-    arrivals: &[Option<Instant>],
-    replies: &mut Replies,
-) {
+/// Answers `QUORUMOR.TRACE` with one map per replica.
+pub(super) fn reply_holders(holders: &[(Holder, Option<Instant>)], replies: &mut Replies) {
     replies.array(holders.len());
-    for (index, holder) in holders.iter().enumerate() {
+    for (holder, arrival) in holders {
         replies.map(5);
         replies.bulk("node");
         replies.bulk(holder.node.to_string());
@@ -119,7 +116,7 @@ pub(super) fn reply_holders(
             Some(false) => "lacks",
             None => "silent",
         });
-        let since_arrival = arrivals.get(index).copied().flatten().map(|arrival| arrival.elapsed());
+        let since_arrival = arrival.map(|arrival| arrival.elapsed());
         for (name, time) in [("answered-after-us", holder.after), ("arrived-us-ago", since_arrival)]
         {
             replies.bulk(name);
@@ -301,36 +298,22 @@ fn write_digest_entries(shard: &Shard, replies: &mut Replies) {
     }
 }
 
-/// The details of a client's wait that `Wait` has no room for: it names at most one dot, and no shard. `Wait` is
-/// public, so it cannot gain these fields.
-#[derive(Debug, Default)]
-pub(in crate::api::resp) struct WaitTarget {
-    /// For `QUORUMOR.WAITFOR` and `QUORUMOR.TRACE`: the shard of that dot.
-    pub(super) shard: Option<ShardId>,
-    /// For `WAIT`: the client's writes that the peers must hold.
-    pub(super) writes: Vec<Written>,
-}
-
-impl WaitTarget {
-    /// Waits until the condition `until` holds or the deadline passes, and returns the result.
+impl Until {
+    /// Waits until the condition holds or the deadline passes, and returns the result.
     pub(in crate::api::resp) async fn wait(
         &self,
         requests: &Requests,
-        until: Until,
         deadline: Option<Instant>,
-    ) -> WaitResult {
-        let shard = self.shard.unwrap_or(ShardId(0));
-        match until {
-            Until::Peers(_, count) => {
-                Found::Count(requests.wait_copies(&self.writes, count, deadline).await).into()
+    ) -> Found {
+        match self {
+            Self::Peers(writes, count) => {
+                Found::Count(requests.wait_copies(writes, *count, deadline).await)
             }
-            Until::Here(dot) => {
-                Found::Count(requests.wait_visible(shard, dot, deadline).await.into()).into()
+            Self::Here(shard, dot) => {
+                Found::Count(requests.wait_visible(*shard, *dot, deadline).await.into())
             }
-            Until::Everywhere(dot) => {
-                let (holders, arrivals) =
-                    requests.trace(shard, dot, deadline).await.into_iter().unzip();
-                WaitResult { found: Found::Holders(holders), arrivals }
+            Self::Everywhere(shard, dot) => {
+                Found::Holders(requests.trace(*shard, *dot, deadline).await)
             }
         }
     }

@@ -30,7 +30,7 @@ pub(in crate::protocol::command) use reader::DirectResult;
 pub use reader::PATTERN_BYTES_MAX;
 pub(crate) use reader::{CommandError, NOT_INT32, PATTERN_TOO_LONG};
 pub use spec::{Command, Flags, Group, Verb};
-pub(crate) use spec::{Movable, Run, Variant};
+pub(crate) use spec::{Movable, Run};
 pub(crate) use table::SUPPORTED;
 
 use self::reader::OperationParser;

@@ -9,8 +9,6 @@ use crate::protocol::command::operation::{Answer, Execution, Why};
 
 /// Identifies a supported command, so that the listener's session can dispatch on it. Variants that begin with `Own`
 /// are Quorumor's own `QUORUMOR.*` commands.
-///
-/// This type is public and cannot gain variants, so some commands borrow the verb of a similar one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is the command of that name; the table says what it does")]
 pub enum Verb {
@@ -52,6 +50,10 @@ pub enum Verb {
     ConfigResetstat,
     ConfigRewrite,
     ConfigSet,
+    /// A command such as `OBJECT` or `XGROUP`, whose subcommands run as [`Verb::Operate`].
+    Container,
+    /// The `HELP` of such a command.
+    ContainerHelp,
     Discard,
     Echo,
     Exec,
@@ -76,9 +78,8 @@ pub enum Verb {
     Module,
     ModuleHelp,
     ModuleList,
+    Monitor,
     Multi,
-    Object,
-    ObjectHelp,
     OwnDigest,
     OwnMembers,
     OwnMode,
@@ -105,6 +106,8 @@ pub enum Verb {
     Reset,
     Role,
     Select,
+    /// `SENTINEL` and its subcommands.
+    Sentinel,
     Set,
     Slowlog,
     SlowlogGet,
@@ -118,19 +121,6 @@ pub enum Verb {
     Unwatch,
     Wait,
     Watch,
-}
-
-/// Distinguishes the commands that share a [`Verb`], which is public and cannot gain variants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Variant {
-    /// The command that the verb names.
-    Plain,
-    /// The pub/sub command's counterpart for shard channels.
-    Sharded,
-    /// `MONITOR`, which borrows `Verb::Client`.
-    Monitor,
-    /// `SENTINEL` and its subcommands, which borrow `Verb::Config`.
-    Sentinel,
 }
 
 /// The group that a command belongs to in the Redis documentation.
@@ -239,8 +229,8 @@ impl Flags {
 pub struct Command {
     /// The verb that the session dispatches on.
     pub verb: Verb,
-    /// Distinguishes this command from others with the same verb.
-    pub(crate) variant: Variant,
+    /// Whether this is a pub/sub command's counterpart for shard channels.
+    pub(crate) is_sharded: bool,
     /// The name in lower case. A subcommand is named as `container|subcommand`.
     pub name: &'static str,
     /// The number of arguments, including the name. A negative arity is a minimum.
@@ -359,8 +349,8 @@ impl Command {
             || matches!(self.run, Some(Run::Eval { .. })) && !self.flags.has(Flags::READONLY)
     }
 
-    pub(super) const fn variant(mut self, variant: Variant) -> Self {
-        self.variant = variant;
+    pub(super) const fn sharded(mut self) -> Self {
+        self.is_sharded = true;
         self
     }
 

@@ -16,12 +16,9 @@
 //! Its other arguments are the name, arity, flags, documentation group, first Redis version and summary. `stream` and
 //! `script` fill in the group and version themselves. The groups `Text`, `Together` and `Own` are the commands on
 //! strings, transactions and Quorumor's own commands.
-//!
-//! `Verb` is public and cannot gain variants, so some rows borrow the verb of a similar command: `XGROUP` uses
-//! `Verb::Object`, for example.
 
 use super::reader::{CommandError, CommandRequest, OperationParser, ParsedOperation};
-use super::spec::{Command, Direct, Flags, Group, Movable, Run, Variant, Verb};
+use super::spec::{Command, Direct, Flags, Group, Movable, Run, Verb};
 use super::{hashes, keys, lists, sets, sorted, text};
 use crate::protocol::command::direct::streams::{entries, groups, info, pending, reading};
 use crate::protocol::command::direct::{self, bits, blocking, hyperloglog};
@@ -64,7 +61,7 @@ const fn row(
 ) -> Command {
     Command {
         verb,
-        variant: Variant::Plain,
+        is_sharded: false,
         name,
         arity,
         flags,
@@ -272,7 +269,7 @@ pub(crate) static SUPPORTED: &[Command] = &[
     operation(keys::scan, "scan", -2, READ, Generic, "2.8.0", "Returns the keys, a few per call.").no_key()
         .with_usage("cursor [MATCH pattern] [COUNT count] [TYPE type]"),
     operation(keys::dbsize, "dbsize", 1, READ_FAST, Server, "1.0.0", "Returns the number of keys.").no_key(),
-    row(Verb::Object, "object", -2, Flags::NONE, Generic, "2.2.3", "Inspects a key's internals.").with_subcommands(OBJECT),
+    row(Verb::Container, "object", -2, Flags::NONE, Generic, "2.2.3", "Inspects a key's internals.").with_subcommands(OBJECT),
     operation(hashes::hset, "hset", -4, WRITE_DENYOOM_FAST, Hash, "2.0.0", "Sets fields of a hash.")
         .with_usage("key field value [field value ...]"),
     operation(hashes::hmset, "hmset", -4, WRITE_DENYOOM_FAST, Hash, "2.0.0", "Sets fields of a hash.")
@@ -499,8 +496,8 @@ pub(crate) static SUPPORTED: &[Command] = &[
         .with_usage("key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]"),
     stream(pending::xautoclaim, "xautoclaim", -6, WRITE_FAST, "Gives idle pending entries to another consumer.")
         .with_usage("key group consumer min-idle-time start [COUNT count] [JUSTID]"),
-    row(Verb::Object, "xgroup", -2, Flags::NONE, Generic, "5.0.0", "Manages consumer groups.").with_subcommands(XGROUP).group_name("stream"),
-    row(Verb::Object, "xinfo", -2, Flags::NONE, Generic, "5.0.0", "Inspects streams.").with_subcommands(XINFO).group_name("stream"),
+    row(Verb::Container, "xgroup", -2, Flags::NONE, Generic, "5.0.0", "Manages consumer groups.").with_subcommands(XGROUP).group_name("stream"),
+    row(Verb::Container, "xinfo", -2, Flags::NONE, Generic, "5.0.0", "Inspects streams.").with_subcommands(XINFO).group_name("stream"),
     script(Run::Eval { by_sha: false }, "eval", -3, Flags::STALE, "Runs a Lua script.")
         .with_usage("script numkeys [key [key ...]] [arg [arg ...]]"),
     script(Run::Eval { by_sha: true }, "evalsha", -3, Flags::STALE, "Runs a cached script.")
@@ -509,7 +506,7 @@ pub(crate) static SUPPORTED: &[Command] = &[
         .with_usage("script numkeys [key [key ...]] [arg [arg ...]]"),
     script(Run::Eval { by_sha: true }, "evalsha_ro", -3, Flags::STALE.and(READ), "Runs a cached script that only reads.")
         .with_usage("sha1 numkeys [key [key ...]] [arg [arg ...]]"),
-    row(Verb::Object, "script", -2, Flags::NONE, Server, "2.6.0", "Manages this node's script cache.").with_subcommands(SCRIPT).group_name("scripting"),
+    row(Verb::Container, "script", -2, Flags::NONE, Server, "2.6.0", "Manages this node's script cache.").with_subcommands(SCRIPT).group_name("scripting"),
     row(Verb::Multi, "multi", 1, TRANSACTION, Together, "1.2.0", "Begins a transaction."),
     row(Verb::Exec, "exec", 1, EXEC, Together, "1.2.0", "Executes a transaction."),
     row(Verb::Discard, "discard", 1, TRANSACTION, Together, "2.0.0", "Drops a transaction."),
@@ -527,15 +524,15 @@ pub(crate) static SUPPORTED: &[Command] = &[
     row(Verb::Publish, "publish", 3, ANYTIME_FAST.and(Flags::PUBSUB), Pubsub, "2.0.0", "Publishes cluster-wide; counts the receivers on this node.")
         .with_usage("channel message"),
     row(Verb::Subscribe, "ssubscribe", -2, SUBSCRIPTION, Pubsub, "7.0.0", "Subscribes to shard channels, cluster-wide.").all_keys(1)
-        .variant(Variant::Sharded).with_usage("shardchannel [shardchannel ...]"),
+        .sharded().with_usage("shardchannel [shardchannel ...]"),
     row(Verb::Unsubscribe, "sunsubscribe", -1, SUBSCRIPTION, Pubsub, "7.0.0", "Cancels subscriptions to shard channels.").all_keys(1)
-        .variant(Variant::Sharded).with_usage("[shardchannel [shardchannel ...]]"),
+        .sharded().with_usage("[shardchannel [shardchannel ...]]"),
     row(Verb::Publish, "spublish", 3, ANYTIME_FAST.and(Flags::PUBSUB), Pubsub, "7.0.0", "Publishes to a shard channel; counts the receivers on this node.").one_key()
-        .variant(Variant::Sharded).with_usage("shardchannel message"),
+        .sharded().with_usage("shardchannel message"),
     row(Verb::Pubsub, "pubsub", -2, Flags::NONE, Pubsub, "2.8.0", "Inspects the cluster's subscriptions.").with_subcommands(PUBSUB),
     row(Verb::Slowlog, "slowlog", -2, Flags::NONE, Server, "2.2.12", "Inspects this node's slow log.").with_subcommands(SLOWLOG),
-    row(Verb::Client, "monitor", 1, ADMIN, Server, "1.0.0", "Streams the commands of this node's clients.").variant(Variant::Monitor),
-    row(Verb::Config, "sentinel", -2, Flags::NONE, Server, "2.8.4", "Finds a ready node for Sentinel clients.").with_subcommands(SENTINEL),
+    row(Verb::Monitor, "monitor", 1, ADMIN, Server, "1.0.0", "Streams the commands of this node's clients."),
+    row(Verb::Sentinel, "sentinel", -2, Flags::NONE, Server, "2.8.4", "Finds a ready node for Sentinel clients.").with_subcommands(SENTINEL),
     row(Verb::Latency, "latency", -2, Flags::NONE, Server, "2.8.13", "Latency events, which are not recorded.").with_subcommands(LATENCY),
     row(Verb::Acl, "acl", -2, Flags::NONE, Server, "6.0.0", "About users.").with_subcommands(ACL),
     row(Verb::Wait, "wait", 3, Flags::NOSCRIPT, Generic, "3.0.0", WAIT_SUMMARY)
@@ -662,7 +659,7 @@ static OBJECT: &[Command] = &[
     operation(keys::object_freq, "object|freq", 3, READ, Generic, "4.0.0", "Refused as by a Redis that does not evict by frequency.")
         .with_usage("<key>")
         .second_key(),
-    row(Verb::ObjectHelp, "object|help", 2, ANYTIME, Generic, "6.2.0", HELP_SUMMARY),
+    row(Verb::ContainerHelp, "object|help", 2, ANYTIME, Generic, "6.2.0", HELP_SUMMARY),
     operation(keys::object_idletime, "object|idletime", 3, READ, Generic, "2.2.3", "Refused: access times are not tracked.")
         .with_usage("<key>")
         .second_key(),
@@ -681,7 +678,7 @@ static XGROUP: &[Command] = &[
         .with_usage("<key> <group> <consumer>"),
     stream(groups::destroy, "xgroup|destroy", 4, WRITE, "Deletes a consumer group.").second_key()
         .with_usage("<key> <group>"),
-    row(Verb::ObjectHelp, "xgroup|help", 2, ANYTIME, Generic, "5.0.0", HELP_SUMMARY).group_name("stream"),
+    row(Verb::ContainerHelp, "xgroup|help", 2, ANYTIME, Generic, "5.0.0", HELP_SUMMARY).group_name("stream"),
     stream(groups::setid, "xgroup|setid", -5, WRITE, "Sets a group's last delivered ID.").second_key()
         .with_usage("<key> <group> <id|$> [ENTRIESREAD <count>]"),
 ];
@@ -692,7 +689,7 @@ static XINFO: &[Command] = &[
         .with_usage("<key> <group>"),
     stream(info::groups, "xinfo|groups", 3, READ, "Lists the consumer groups.").second_key()
         .with_usage("<key>"),
-    row(Verb::ObjectHelp, "xinfo|help", 2, ANYTIME, Generic, "5.0.0", HELP_SUMMARY).group_name("stream"),
+    row(Verb::ContainerHelp, "xinfo|help", 2, ANYTIME, Generic, "5.0.0", HELP_SUMMARY).group_name("stream"),
     stream(info::stream, "xinfo|stream", -3, READ, "Describes a stream.").second_key()
         .with_usage("<key> [FULL [COUNT <count>]]"),
 ];
@@ -703,7 +700,7 @@ static SCRIPT: &[Command] = &[
         .with_usage("<sha1> [<sha1> ...]"),
     script(Run::Script, "script|flush", -2, Flags::NONE, "Empties the script cache of every node.")
         .with_usage("[ASYNC|SYNC]"),
-    row(Verb::ObjectHelp, "script|help", 2, ANYTIME, Generic, "5.0.0", HELP_SUMMARY).group_name("scripting"),
+    row(Verb::ContainerHelp, "script|help", 2, ANYTIME, Generic, "5.0.0", HELP_SUMMARY).group_name("scripting"),
     script(Run::Script, "script|kill", 2, Flags::ALLOW_BUSY, "Answers that no script runs: each stops at its step limit."),
     script(Run::Script, "script|load", 3, Flags::STALE, "Caches a script at every node.")
         .with_usage("<script>"),
@@ -718,14 +715,14 @@ static PUBSUB: &[Command] = &[
     row(Verb::PubsubNumsub, "pubsub|numsub", -2, ANYTIME.and(Flags::PUBSUB), Pubsub, "2.8.0", "Counts the subscribers of channels.")
         .with_usage("[<channel> ...]"),
     row(Verb::PubsubChannels, "pubsub|shardchannels", -2, ANYTIME.and(Flags::PUBSUB), Pubsub, "7.0.0", "Returns the shard channels that have subscribers.")
-        .variant(Variant::Sharded).with_usage("[<pattern>]"),
+        .sharded().with_usage("[<pattern>]"),
     row(Verb::PubsubNumsub, "pubsub|shardnumsub", -2, ANYTIME.and(Flags::PUBSUB), Pubsub, "7.0.0", "Counts the subscribers of shard channels.")
-        .variant(Variant::Sharded).with_usage("[<shardchannel> ...]"),
+        .sharded().with_usage("[<shardchannel> ...]"),
 ];
 
 /// Builds a row for a subcommand of `SENTINEL`.
 const fn sentinel(name: &'static str, arity: i16, summary: &'static str) -> Command {
-    row(Verb::Config, name, arity, ADMIN, Server, "2.8.4", summary).variant(Variant::Sentinel)
+    row(Verb::Sentinel, name, arity, ADMIN, Server, "2.8.4", summary)
 }
 
 #[rustfmt::skip]
