@@ -251,7 +251,7 @@ pub fn main() -> ExitCode {
     // packet over to the executor thread.
     let exit = future::block_on(task::spawn(async move {
         match command {
-            Command::Dev(args) => dev::run(args).await,
+            Command::Dev(args) => Box::pin(dev::run(args)).await,
             Command::Facetwit(args) => Box::pin(facetwit::run(*args)).await,
             Command::Node(args) => Box::pin(node::run(*args)).await,
             Command::Invite(args) => invite::run(args).await,

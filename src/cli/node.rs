@@ -39,7 +39,7 @@ use crate::api::resp::tls::Tls;
 use crate::embed::DRAIN_TIMEOUT;
 use crate::embed::password::PasswordForms;
 use crate::net::invitation::Code;
-use crate::server::{Node, NodeConfig, StartError, StartOptions};
+use crate::server::{Node, NodeConfig, StartError};
 use crate::storage::{StorageError, lock_holder};
 
 /// Runs one node until Ctrl-C or SIGTERM.
@@ -246,21 +246,20 @@ pub(super) async fn wait_for_end(node: &Node, stop: impl Future<Output = ()>) ->
 
 /// Starts the node and dials its peers, without client listeners or a password.
 pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
-    let Prepared { config, options, .. } = prepare(settings, false)?;
-    start_prepared(settings, config, options, None).await
+    let Prepared { config, .. } = prepare(settings, false)?;
+    start_prepared(settings, config, None).await
 }
 
 async fn start_prepared(
     settings: &Settings,
-    config: NodeConfig,
-    mut options: StartOptions,
+    mut config: NodeConfig,
     password: Option<PasswordForms>,
 ) -> Result<Node, Exit> {
     if let Some(password) = password.filter(|_| config.secret.is_none()) {
-        options.password_key = Some(password.link_key().await);
+        config.password_key = Some(password.link_key().await);
     }
     settings.data_directory().map(occupied::check_owner).transpose()?;
-    let node = Node::start_with(config, options).await.map_err(|error| {
+    let node = Node::start(config).await.map_err(|error| {
         if is_salvageable(&error) {
             Exit::Failed.because(format!("{error} (--salvage starts with the readable data)"))
         } else {
@@ -275,8 +274,8 @@ async fn start_prepared(
 
 /// Starts the node and opens its Redis and HTTP listeners.
 async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
-    let Prepared { config, options, password, access, tls } = prepare(settings, false)?;
-    let node = start_prepared(settings, config, options, password.clone()).await?;
+    let Prepared { config, password, access, tls } = prepare(settings, false)?;
+    let node = start_prepared(settings, config, password.clone()).await?;
     node.evictor().set_policy(settings.maxmemory_policy.unwrap_or_default());
     node.requests().set_conditional_writes(settings.conditional_writes.unwrap_or_default());
     let bind_error = |flag: &str, error: &dyn fmt::Display| {

@@ -21,7 +21,7 @@ use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::VOTERS_MAX;
 use crate::server::config::memory_limit;
 use crate::server::requests::policy::ConditionalWrites;
-use crate::server::{Layout, Node, NodeConfig, StartOptions, StorageConfig};
+use crate::server::{Layout, Node, NodeConfig, StorageConfig};
 use crate::text;
 
 /// The default UDP port for peers.
@@ -236,8 +236,8 @@ impl Builder {
         // Check again, now that the cluster's shared settings are filled in.
         self.check_settings().map_err(Error::Invalid)?;
         let peers = self.parsed_peers().map_err(Error::Invalid)?;
-        let options = StartOptions {
-            consistency: self.consistency,
+        let config = NodeConfig {
+            consistency_flag: self.consistency,
             peer_hosts: peers.clone(),
             is_invited: matches!(self.enrollment, Some(Enrollment::Join(_)))
                 || self.data_dir.as_deref().is_some_and(super::joined::was_invited),
@@ -246,11 +246,9 @@ impl Builder {
             clock: self.clock.unwrap_or_default(),
             initial_voters: self.voters.is_none().then_some(INITIAL_VOTERS),
             layout: self.requested_layout().map_err(Error::Invalid)?,
-            ..StartOptions::default()
+            ..self.node_config(secret)?
         };
-        let node = Box::pin(Node::start_with(self.node_config(secret)?, options))
-            .await
-            .map_err(Error::start)?;
+        let node = Box::pin(Node::start(config)).await.map_err(Error::start)?;
         node.requests().set_conditional_writes(self.conditional_writes.unwrap_or_default());
         let mut listeners = Listeners::default();
         if let Err(error) = self.open_listeners(&node, &mut listeners).await {

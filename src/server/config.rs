@@ -1,7 +1,6 @@
 //! A node's configuration. `setup` derives the configuration of its shards and links from it.
 
 pub(crate) mod error;
-pub(crate) mod options;
 pub(crate) mod referral;
 pub(crate) mod setup;
 
@@ -9,15 +8,18 @@ use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::net::{Emulation, NodeIdentity, Secret};
+use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::Mode;
+use crate::protocol::gossip::overlay::Overlay;
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::config::{
     Durability, FANOUT_DEFAULT, INTERVAL_DEFAULT, Strategy, VOTERS_DEFAULT,
 };
 use crate::protocol::model::time::Time;
+use crate::protocol::state::clock::Clock;
 use crate::protocol::wire::event::Event;
 
 /// The default cluster name.
@@ -80,6 +82,43 @@ pub struct NodeConfig {
     pub observer: Option<Observer>,
     /// Whether the observer gets an event for each write that becomes visible.
     pub trace: bool,
+    /// The mode that the operator asked for explicitly, as with `--consistency`. The cluster switches
+    /// once a majority of its members have restarted with a changed value.
+    pub consistency_flag: Option<Mode>,
+    /// How many members a new strong cluster waits for; `None`: `voters`. A partitioned cluster ignores
+    /// this.
+    pub initial_voters: Option<usize>,
+    /// Turns off the sampling of how long writes take to converge, for experiments that measure the links themselves.
+    pub(crate) skips_sampling: bool,
+    /// Along which links gossip spreads writes, for experiments.
+    pub(crate) overlay: Overlay,
+    /// The hosts and ports that the caller dials once the node has started, beside `peers`.
+    pub(crate) peer_hosts: Vec<(String, u16)>,
+    /// Whether the node got its secret from an invitation, in this start or an earlier one.
+    pub(crate) is_invited: bool,
+    /// The clock that stamps this node's writes in eventual mode.
+    pub clock: Clock,
+    /// The zero of the node's monotonic clock; `None`: its start.
+    pub clock_zero: Option<Instant>,
+    /// The host (name or IP address) and port that other members should dial, behind a port mapping.
+    pub advertise: Option<(String, u16)>,
+    /// A second cluster secret, for a rotation. Two nodes link if they share any secret.
+    pub second_secret: Option<Secret>,
+    /// The key for the links if the node has no secret; `None`: the public one, which any account on the machine has.
+    pub(crate) password_key: Option<Secret>,
+    /// Whether [link faults](crate::net::LinkFault) may be set at this node while it runs.
+    pub allow_faults: bool,
+    /// Holds the cluster at or below this wire level, so that an upgrade can still be rolled back.
+    pub wire_level: Option<u8>,
+    /// Partitions the keys. `None`: as the data directory was created, or one shard on every node.
+    pub layout: Option<Layout>,
+    /// Links with peers even if the data directory comes from another cluster, which merges their data.
+    pub merge: bool,
+    /// How many bytes the node keeps for retired members: tombstones, expired keys, and counter entries that a fold
+    /// would otherwise merge. `None`: 64 MiB, or a tenth of the memory limit if that is less.
+    pub backlog_size: Option<usize>,
+    /// For upgrade tests: the lowest and highest wire level to claim in place of this build's.
+    pub simulated_wire_levels: Option<(u8, u8)>,
 }
 
 impl NodeConfig {
@@ -108,6 +147,23 @@ impl NodeConfig {
             seed: None,
             observer: None,
             trace: false,
+            consistency_flag: None,
+            initial_voters: None,
+            skips_sampling: false,
+            overlay: Overlay::default(),
+            peer_hosts: Vec::new(),
+            is_invited: false,
+            clock: Clock::default(),
+            clock_zero: None,
+            advertise: None,
+            second_secret: None,
+            password_key: None,
+            allow_faults: false,
+            wire_level: None,
+            layout: None,
+            merge: false,
+            backlog_size: None,
+            simulated_wire_levels: None,
         }
     }
 }

@@ -74,7 +74,6 @@ pub use rpc::member::{Inspection, Outcome, PeerError, Version};
 // A node's low-level building blocks. Programs should use `Builder` and `Db` instead.
 #[doc(hidden)]
 pub use {
-    config::options::StartOptions,
     config::{NodeConfig, Observer, StorageConfig},
     host::identity::examine,
     host::listeners::Listener,

@@ -15,7 +15,6 @@ use super::admin::unpartitioned::SingleShard;
 use super::admin::{Admin, Procedures, absence};
 use super::config::NodeConfig;
 use super::config::error::StartError;
-use super::config::options::StartOptions;
 use super::config::referral;
 use super::config::setup::{self, random, shard_config};
 use super::host::Host;
@@ -81,62 +80,40 @@ impl Node {
     /// secret.
     #[doc(hidden)]
     pub async fn start(config: NodeConfig) -> Result<Self, StartError> {
-        Self::start_at(config, Instant::now()).await
-    }
-
-    /// Like [`Node::start`], with a clock that counts from `clock_zero`, so that the events of several nodes of one
-    /// process can be compared.
-    ///
-    /// # Errors
-    /// As [`Node::start`].
-    #[doc(hidden)]
-    pub async fn start_at(config: NodeConfig, clock_zero: Instant) -> Result<Self, StartError> {
-        Self::start_with(
-            config,
-            StartOptions { epoch: Some(clock_zero), ..StartOptions::default() },
-        )
-        .await
-    }
-
-    /// Like [`Node::start`], with further options.
-    ///
-    /// # Errors
-    /// As [`Node::start`].
-    #[doc(hidden)]
-    pub async fn start_with(config: NodeConfig, options: StartOptions) -> Result<Self, StartError> {
         // Complete the configuration. If the data directory has stored members' addresses, the node expects peers even
         // if `config` does not say so.
-        let clock_zero = options.epoch.unwrap_or_else(Instant::now);
-        let consistency = options.consistency.unwrap_or(config.consistency);
+        let clock_zero = config.clock_zero.unwrap_or_else(Instant::now);
+        let consistency = config.consistency_flag.unwrap_or(config.consistency);
         let cluster_record =
             config.storage.as_ref().and_then(|it| ClusterRecord::read(&it.directory));
         let cluster_record = cluster_record.unwrap_or_default();
         let expects_peers = config.expects_peers || cluster_record.addresses().next().is_some();
         let config = NodeConfig { consistency, expects_peers, ..config };
         check_secret(&config, &cluster_record)?;
-        let levels = setup::supported_levels(&options)?;
-        let referral = referral::find(&config, &options).await;
+        let levels = setup::supported_levels(&config)?;
+        let referral = referral::find(&config).await;
         // Load the shards, and note what the network layer must know to accept or refuse links.
         let Loaded { config, layout, home: mut shard, data_shards, storage } =
-            load_shards(config, options.layout).await?;
+            load_shards(config).await?;
         let (durable, directory) = storage.unzip();
         let membership = Membership {
             home: cluster_record.membership.home,
             has_data: super::replica::has_data(&shard) || !data_shards.is_empty(),
             members: cluster_file::other_members(&shard),
         };
-        shard.use_clock(options.clock);
+        shard.use_clock(config.clock);
         setup::apply_levels(&mut shard, levels)?;
         let level = shard.wire_level();
-        let launch = setup::launch(&config, &options, layout, referral)?;
+        let launch = setup::launch(&config, layout, referral)?;
         // Build the parts, lowest first. Only the router and the procedures differ between the layouts.
-        let host = Host::new(config, layout, options.overlay.clone(), levels, clock_zero);
+        let overlay = config.overlay.clone();
+        let host = Host::new(config, layout, overlay, levels, clock_zero);
         let host = Arc::new(host.map_err(StartError::Random)?);
         let mut output = Output::default();
         shard.launch(host.now(), launch, &mut output);
         // `Guarded` is the state behind a replica's lock.
         let home = Guarded::new(shard, output, None);
-        let sampler = Sampler::new(!options.skips_sampling);
+        let sampler = Sampler::new(!host.config.skips_sampling);
         let replicas = Arc::new(Replicas::new(host, home, durable, sampler));
         let home = Arc::clone(&replicas.home);
         let members = Members { home: Arc::clone(&home) };
@@ -149,12 +126,13 @@ impl Node {
                     (Arc::new(Unpartitioned(Arc::clone(&replicas))), Arc::new(single), None)
                 }
                 Some(layout) => {
-                    // The mode that this node requests for the data shards, like `--consistency`. Eventual mode in
-                    // `NodeConfig` may be just the default, so it counts as a request only if `options` has it.
-                    let requested_mode = options
-                        .consistency
+                    // The mode that this node requests for the data shards, like `--consistency`. Eventual mode may be
+                    // just the default, so it counts as a request only if the flag was given.
+                    let config = &home.host.config;
+                    let requested_mode = config
+                        .consistency_flag
                         .or(Some(consistency).filter(|mode| *mode == Mode::Strong));
-                    let template = Template::new(layout, launch, options.clock, levels);
+                    let template = Template::new(layout, launch, config.clock, levels);
                     let partition = Partition::new(&replicas, template, requested_mode);
                     partition.install_recovered(data_shards)?;
                     let partitioned =
@@ -165,7 +143,7 @@ impl Node {
         let parts =
             Parts::new(replicas, router, members, procedures, directory, &cluster_record).await;
         // Open the links last, because peers' messages reach the parts from then on.
-        if let Err(error) = parts.open_links(level, membership, options) {
+        if let Err(error) = parts.open_links(level, membership) {
             // Unlock the directory now, so that the caller can retry.
             home.host.close();
             parts.cluster_file.close();
@@ -322,11 +300,9 @@ fn check_secret(config: &NodeConfig, cluster_record: &ClusterRecord) -> Result<(
     Ok(())
 }
 
-/// Recovers the shards from the data directory. Without one, creates an empty home shard for `wanted_layout`.
-async fn load_shards(
-    mut config: NodeConfig,
-    wanted_layout: Option<Layout>,
-) -> Result<Loaded, StartError> {
+/// Recovers the shards from the data directory. Without one, creates an empty home shard.
+async fn load_shards(mut config: NodeConfig) -> Result<Loaded, StartError> {
+    let wanted_layout = config.layout;
     let Some(storage) = config.storage.clone() else {
         let layout_and_shard = wanted_layout.map(|layout| (layout, CONTROL));
         let home = Shard::new(shard_config(&config, config.identity.node_id(), layout_and_shard)?);

@@ -8,9 +8,7 @@ use async_std::task::{block_on, sleep};
 use quorumor::net::NodeIdentity;
 use quorumor::protocol::operation::{Answer, Argument, Mode, Operation, Text};
 use quorumor::protocol::profile::Profile;
-use quorumor::server::{
-    Cluster, LinkFault, LocalOptions, Node, NodeConfig, PeerError, StartOptions,
-};
+use quorumor::server::{Cluster, LinkFault, LocalOptions, Node, NodeConfig, PeerError};
 
 use crate::common::client_of;
 
@@ -49,12 +47,11 @@ async fn start_local(consistency: Mode, profile: Option<Profile>) -> Cluster {
 
 /// A node that allows faults, and one that does not and dials it. Both know each other as members.
 async fn start_pair() -> (Node, Node) {
-    let mut options = StartOptions::default();
-    options.allow_faults = true;
-    let config = NodeConfig::new("near", NodeIdentity::fresh().unwrap());
-    let near = Node::start_with(config, options).await.unwrap();
+    let mut config = NodeConfig::new("near", NodeIdentity::fresh().unwrap());
+    config.allow_faults = true;
+    let near = Node::start(config).await.unwrap();
     let far = start_peer(&near, NodeIdentity::fresh().unwrap()).await;
-    far.set("linked", "").await.unwrap();
+    client_of(&far).set("linked", "").await.unwrap();
     until("the first write", || holds(&near, "linked")).await;
     (near, far)
 }
@@ -88,8 +85,8 @@ fn a_cut_at_one_end_blocks_both_directions_and_heals() {
         {
             let (from_near, from_far) = (format!("near{round}"), format!("far{round}"));
             cluster.set_link(near.id(), far.id(), fault).await.unwrap();
-            near.set(&from_near, "").await.unwrap();
-            far.set(&from_far, "").await.unwrap();
+            client_of(&near).set(&from_near, "").await.unwrap();
+            client_of(&far).set(&from_far, "").await.unwrap();
             until("the link to end", || links(&near) + links(&far) == 0).await;
             assert!(!holds(&far, &from_near) && !holds(&near, &from_far));
             cluster.set_link(near.id(), far.id(), LinkFault::default()).await.unwrap();
@@ -106,7 +103,7 @@ fn a_cut_holds_when_the_peer_restarts_at_another_address() {
         cluster.set_link(near.id(), far.id(), fault(true, Duration::ZERO, 0.0)).await.unwrap();
         far.close().await;
         let far = start_peer(&near, far.config().identity.clone()).await;
-        near.set("key", "").await.unwrap();
+        client_of(&near).set("key", "").await.unwrap();
         until("the old link to end", || links(&near) == 0).await;
         sleep(Duration::from_secs(1)).await;
         assert!(links(&near) + links(&far) == 0 && !holds(&far, "key"));
@@ -165,7 +162,7 @@ fn a_sudden_latency_delays_writes_and_neither_end_gives_up() {
             assert!(began.elapsed() >= LATENCY, "{key} arrived after {:?}", began.elapsed());
         }
         cluster.heal().await.unwrap();
-        near.set("healed", "").await.unwrap();
+        client_of(&near).set("healed", "").await.unwrap();
         until("the write", || holds(&far, "healed")).await;
         assert_nobody_was_down(&[near, far]);
     });

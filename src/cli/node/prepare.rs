@@ -24,12 +24,11 @@ use crate::protocol::model::config::{
 };
 use crate::protocol::profile::Profile;
 use crate::server::config::setup;
-use crate::server::{Layout, NodeConfig, StartOptions, StorageConfig};
+use crate::server::{Layout, NodeConfig, StorageConfig};
 
 /// All that a node and its listeners start with.
 pub(in crate::cli) struct Prepared {
     pub(super) config: NodeConfig,
-    pub(super) options: StartOptions,
     pub(super) password: Option<PasswordForms>,
     pub(super) access: HttpAccess,
     pub(super) tls: Option<Tls>,
@@ -111,19 +110,19 @@ pub(in crate::cli) fn prepare(
         .and_then(|password| problems.check("password", http_access(settings, password.as_ref())));
     let tls = problems.check("tls", client_tls(settings));
     let config = node_config(settings, &mut problems);
-    let options = start_options(settings, &mut problems);
     let failed = |error: &dyn fmt::Display| InvalidSetting::new(Exit::Failed, error);
     let has_secret = obtains_secret || settings.secret_file.is_some();
     let exposure = setup::check_exposure(settings.listen(), has_secret);
     problems.check("secret", exposure.map_err(|error| failed(&error)));
-    problems.check("settings", setup::supported_levels(&options).map_err(|error| failed(&error)));
+    let levels = config.as_ref().map(setup::supported_levels).transpose();
+    problems.check("settings", levels.map_err(|error| failed(&error)));
     problems.check("settings", check_name("--name", settings.name.as_deref()));
     problems.check("settings", check_name("--cluster", settings.cluster.as_deref()));
     problems.check("settings", check_listeners_differ(settings));
     problems.check("settings", check_ready_file(settings));
     match (config, password, access, tls) {
         (Some(config), Some(password), Some(access), Some(tls)) if problems.0.is_empty() => {
-            Ok(Prepared { config, options, password, access, tls })
+            Ok(Prepared { config, password, access, tls })
         }
         _ => Err(problems),
     }
@@ -173,12 +172,8 @@ fn node_config(settings: &Settings, problems: &mut Problems) -> Option<NodeConfi
     config.memory_bytes_max = settings.max_memory.map(byte_count).filter(|limit| *limit > 0);
     let value_limit = problems.check("settings", value_limit(settings)).flatten();
     config.value_bytes_max = value_limit.map_or(config.value_bytes_max, byte_count);
-    Some(config)
-}
-
-fn start_options(settings: &Settings, problems: &mut Problems) -> StartOptions {
-    StartOptions {
-        consistency: settings.consistency,
+    Some(NodeConfig {
+        consistency_flag: settings.consistency,
         initial_voters: settings.voters.is_none().then_some(INITIAL_VOTERS),
         peer_hosts: settings.peer.iter().flatten().map(|it| (it.host.clone(), it.port)).collect(),
         is_invited: settings.data_directory().is_some_and(crate::embed::joined::was_invited),
@@ -190,8 +185,8 @@ fn start_options(settings: &Settings, problems: &mut Problems) -> StartOptions {
         wire_level: settings.wire_level,
         layout: problems.check("settings", layout(settings)).flatten(),
         backlog_size: settings.backlog_size.map(byte_count),
-        ..StartOptions::default()
-    }
+        ..config
+    })
 }
 
 fn read_secret(path: &Path) -> Result<Secret, InvalidSetting> {

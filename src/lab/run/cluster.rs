@@ -43,7 +43,7 @@ use crate::server::host::Recording;
 use crate::server::measure::links;
 use crate::server::requests::Client;
 use crate::server::rpc::probe::Echoes;
-use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
+use crate::server::{Node, NodeConfig, StorageConfig};
 
 pub use crate::lab::error::MeasureError;
 
@@ -219,18 +219,14 @@ impl<'a> RealTestbed<'a> {
             durability: self.point.durability(),
             ..StorageConfig::new(it.path().join(&node_config.name))
         });
-        let options = StartOptions {
-            // This is the zero of the node's clock, not the epoch of a mode.
-            epoch: Some(self.clock_zero),
-            clock: *clock,
-            layout,
-            skips_sampling: true,
-            overlay: self.overlay.clone(),
-            allow_faults: conditions.down > 0 || conditions.faults.is_some(),
-            ..StartOptions::default()
-        };
+        node_config.clock_zero = Some(self.clock_zero);
+        node_config.clock = *clock;
+        node_config.layout = layout;
+        node_config.skips_sampling = true;
+        node_config.overlay = self.overlay.clone();
+        node_config.allow_faults = conditions.down > 0 || conditions.faults.is_some();
         let _starting = self.start_stop_lock.lock().await;
-        let node = Node::start_with(node_config, options).await?;
+        let node = Node::start(node_config).await?;
         node.host().record_with(Some(Arc::new(Observer {
             number,
             run_state: Arc::clone(&self.run_state),

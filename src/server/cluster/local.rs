@@ -21,7 +21,6 @@ use crate::protocol::profile::topology::Topology;
 use crate::protocol::state::clock::Clock;
 use crate::server::config::NodeConfig;
 use crate::server::config::error::StartError;
-use crate::server::config::options::StartOptions;
 use crate::server::node::Node;
 use crate::server::rpc::member::PeerError;
 
@@ -87,15 +86,11 @@ impl Cluster {
         let ids = identities.iter().map(NodeIdentity::node_id).collect();
         let overlay = Overlay { graph: graph.map(Arc::new), ids, ..Overlay::default() };
         for (name, identity) in options.names.iter().zip(identities) {
-            let config = node_config(&options, NodeConfig::new(name, identity), &secret, &nodes);
-            let start = StartOptions {
-                clock: options.clock,
-                layout: options.layout,
-                allow_faults: true,
-                overlay: overlay.clone(),
-                ..Default::default()
-            };
-            let node = Node::start_with(config, start).await?;
+            let mut config =
+                node_config(&options, NodeConfig::new(name, identity), &secret, &nodes);
+            (config.clock, config.layout) = (options.clock, options.layout);
+            (config.allow_faults, config.overlay) = (true, overlay.clone());
+            let node = Box::pin(Node::start(config)).await?;
             // The profile refers to nodes by number. Tell the earlier nodes' emulations the number of the new address.
             for emulation in nodes.iter().filter_map(|it| it.config().emulation.as_ref()) {
                 emulation.place(node.address(), nodes.len());

@@ -9,7 +9,6 @@ use std::time::Duration;
 use async_std::future::timeout;
 
 use super::NodeConfig;
-use super::options::StartOptions;
 use crate::net::discovery::{interfaces, is_own_address};
 use crate::net::lookup;
 use crate::protocol::lifecycle::startup::Referral;
@@ -19,13 +18,13 @@ use crate::task;
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the node's referral. A name that cannot be resolved in time counts as another node's.
-pub(crate) async fn find(config: &NodeConfig, options: &StartOptions) -> Option<Referral> {
-    if options.is_invited {
+pub(crate) async fn find(config: &NodeConfig) -> Option<Referral> {
+    if config.is_invited {
         return Some(Referral::Invitation);
     }
     let addresses = config.peers.iter().map(|peer| (peer.ip().to_string(), peer.port()));
-    let mut peers: Vec<_> = addresses.chain(options.peer_hosts.iter().cloned()).collect();
-    peers.retain(|peer| Some(peer) != options.advertise.as_ref());
+    let mut peers: Vec<_> = addresses.chain(config.peer_hosts.iter().cloned()).collect();
+    peers.retain(|peer| Some(peer) != config.advertise.as_ref());
     let listen = config.listen;
     if peers.is_empty() {
         return None;
@@ -63,12 +62,9 @@ mod tests {
         ] {
             let mut config = NodeConfig::new("ada", NodeIdentity::fresh().unwrap());
             config.listen = listen.parse().unwrap();
-            let options = StartOptions {
-                peer_hosts: peers.iter().map(|&(host, port)| (host.to_owned(), port)).collect(),
-                advertise: Some(("mapped".to_owned(), 17400)),
-                ..StartOptions::default()
-            };
-            let referral = task::block_on(find(&config, &options));
+            config.peer_hosts = peers.iter().map(|&(host, port)| (host.to_owned(), port)).collect();
+            config.advertise = Some(("mapped".to_owned(), 17400));
+            let referral = task::block_on(find(&config));
             assert_eq!(referral, is_referred.then_some(Referral::Peer), "{listen} {peers:?}");
         }
     }

@@ -8,7 +8,6 @@ use twox_hash::XxHash3_64;
 
 use super::NodeConfig;
 use super::error::StartError;
-use super::options::StartOptions;
 use crate::net::discovery::interfaces;
 use crate::net::{Limits, NetConfig, NetError, Secret};
 use crate::protocol::cluster::layout::{CONTROL, Layout};
@@ -43,7 +42,6 @@ static DIALECT: LazyLock<Dialect> = LazyLock::new(|| Dialect {
 /// Describes where and with which flags the node runs, for `Shard::launch`.
 pub(crate) fn launch(
     config: &NodeConfig,
-    options: &StartOptions,
     layout: Option<Layout>,
     referral: Option<Referral>,
 ) -> Result<Launch, StartError> {
@@ -67,11 +65,11 @@ pub(crate) fn launch(
         // In a partitioned cluster, this launches the control shard. That shard is always strong, so it gets no
         // `--consistency` flag. It waits for as many members as a data shard has replicas, so that it begins as soon as
         // the data shards can.
-        consistency_flag: options.consistency.filter(|_| layout.is_none()),
-        initial_voter_count: layout.map(Layout::replicas).or(options.initial_voters),
+        consistency_flag: config.consistency_flag.filter(|_| layout.is_none()),
+        initial_voter_count: layout.map(Layout::replicas).or(config.initial_voters),
         is_data_shard: false,
         fold_interval: Some(FOLD_INTERVAL),
-        backlog_size: options.backlog_size,
+        backlog_size: config.backlog_size,
         dialect: Some(&DIALECT),
     })
 }
@@ -142,15 +140,15 @@ pub(crate) fn shard_config(
 }
 
 /// Returns the configuration of the node's links, which speak wire levels up to `level_max`.
-pub(crate) fn net_config(
-    config: &NodeConfig,
-    password_key: Option<Secret>,
-    level_max: u8,
-) -> NetConfig {
+pub(crate) fn net_config(config: &NodeConfig, level_max: u8) -> NetConfig {
     NetConfig {
         listen: config.listen,
         identity: config.identity.clone(),
-        secret: config.secret.clone().or(password_key).unwrap_or_else(Secret::public),
+        secret: config
+            .secret
+            .clone()
+            .or_else(|| config.password_key.clone())
+            .unwrap_or_else(Secret::public),
         cluster: config.cluster.clone(),
         name: config.name.clone(),
         version: level_max,
@@ -169,11 +167,11 @@ pub(crate) fn check_exposure(listen: SocketAddr, has_secret: bool) -> Result<(),
     }
 }
 
-/// Returns the wire levels that a node with these options supports.
-pub(crate) fn supported_levels(options: &StartOptions) -> Result<Levels, NetError> {
+/// Returns the wire levels that a node with this configuration supports.
+pub(crate) fn supported_levels(config: &NodeConfig) -> Result<Levels, NetError> {
     let build_levels =
-        options.simulated_wire_levels.map_or(Levels::BUILD, |(min, max)| Levels { min, max });
-    let max = options.wire_level.map_or(build_levels.max, |pinned| pinned.min(build_levels.max));
+        config.simulated_wire_levels.map_or(Levels::BUILD, |(min, max)| Levels { min, max });
+    let max = config.wire_level.map_or(build_levels.max, |pinned| pinned.min(build_levels.max));
     if max < build_levels.min {
         return Err(unusable_level(
             max,
@@ -194,8 +192,7 @@ pub(crate) fn apply_levels(shard: &mut Shard, levels: Levels) -> Result<(), NetE
     Ok(())
 }
 
-/// Returns the error for an unusable wire level. `StartError` is released and cannot gain variants, so this reuses
-/// `NetError::Name`, which reports a rejected setting.
+/// Returns the error for an unusable wire level. `NetError::Name` reports any rejected setting.
 fn unusable_level(level: u8, problem: &'static str) -> NetError {
     NetError::Name { what: "wire level", value: level.to_string(), problem }
 }

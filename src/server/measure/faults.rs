@@ -11,7 +11,7 @@ use crate::text::printable;
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FaultError {
-    /// The node was started without [`StartOptions::allow_faults`](crate::server::StartOptions::allow_faults).
+    /// The node was started without `--allow-faults`.
     #[error("this node does not allow link faults: restart it with --allow-faults")]
     NotAllowed,
     /// The latency exceeds [`LinkFault::LATENCY_MAX`].

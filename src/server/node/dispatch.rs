@@ -15,7 +15,6 @@ use crate::protocol::wire::message::{Envelope, Message};
 use crate::server::admin::Admin;
 use crate::server::admin::backup::transfer;
 use crate::server::admin::partitioned::survey;
-use crate::server::config::options::StartOptions;
 use crate::server::config::setup::net_config;
 use crate::server::host::{Host, addresses, calls, detect, offload, wall};
 use crate::server::measure;
@@ -29,7 +28,6 @@ impl Parts {
         self: &Arc<Self>,
         level: u8,
         membership: Membership,
-        options: StartOptions,
     ) -> Result<(), NetError> {
         let (host, config) = (&self.admin.host, &self.admin.host.config);
         let weak = Arc::downgrade(self);
@@ -38,16 +36,16 @@ impl Parts {
                 parts.on_link_event(net, event);
             }
         };
-        let link_config = net_config(config, options.password_key, host.levels.max);
-        let second_secret = options.second_secret.as_ref();
+        let link_config = net_config(config, host.levels.max);
+        let second_secret = config.second_secret.as_ref();
         let policy = PeerPolicy {
             level_min: level,
             layout: host.layout,
             second_secret,
             membership,
-            accepts_any_cluster: options.merge,
+            accepts_any_cluster: config.merge,
         };
-        let net = Net::open(link_config, policy, options.allow_faults, Arc::new(handler))?;
+        let net = Net::open(link_config, policy, config.allow_faults, Arc::new(handler))?;
         for peer in &config.peers {
             net.dial(*peer);
         }
@@ -63,7 +61,7 @@ impl Parts {
         let _ = host.net.set(net);
         let weak = Arc::downgrade(self);
         host.serve_with(Box::new(move |request| Some(Box::pin(weak.upgrade()?.serve(request)))));
-        if let Some((name, port)) = options.advertise {
+        if let Some((name, port)) = config.advertise.clone() {
             task::spawn(addresses::keep_advertising(Arc::downgrade(host), name, port));
         }
         net::spawn(detect::run_timers(Arc::downgrade(host)));

@@ -6,7 +6,7 @@ use async_std::task;
 use quorumor::lab::placement::Placement;
 use quorumor::net::{NodeIdentity, Secret};
 use quorumor::protocol::operation::Mode;
-use quorumor::server::{Layout, Node, NodeConfig, StartOptions};
+use quorumor::server::{Layout, Node, NodeConfig};
 use serde_json::Value;
 
 use crate::common::fleet::Fleet;
@@ -109,9 +109,8 @@ fn start(mode: Mode, layout: Layout) -> Vec<Node> {
         let mut config = NodeConfig::new(format!("n{number}"), NodeIdentity::fresh().unwrap());
         (config.secret, config.consistency) = (Some(secret.clone()), mode);
         config.peers = nodes.iter().take(1).map(Node::address).collect();
-        let mut options = StartOptions::default();
-        options.layout = Some(layout);
-        nodes.push(task::block_on(Node::start_with(config, options)).unwrap());
+        config.layout = Some(layout);
+        nodes.push(task::block_on(Node::start(config)).unwrap());
     }
     eventually("the placement", || Placement::of(&nodes));
     nodes

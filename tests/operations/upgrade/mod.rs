@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use async_std::task::{block_on, sleep, spawn};
 use quorumor::net::NodeIdentity;
 use quorumor::protocol::operation::Mode;
-use quorumor::server::{Layout, Node, NodeConfig, StartError, StartOptions, StorageConfig};
+use quorumor::server::{Layout, Node, NodeConfig, StartError, StorageConfig};
 use tempfile::TempDir;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -33,10 +33,15 @@ async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     }
 }
 
-fn release(levels: (u8, u8), held_at: Option<u8>) -> StartOptions {
-    let mut options = StartOptions::default();
-    (options.simulated_wire_levels, options.wire_level) = (Some(levels), held_at);
-    options
+/// The wire levels that a node claims, and its `--wire-level`.
+#[derive(Clone, Copy)]
+struct Release((u8, u8), Option<u8>);
+
+impl Release {
+    async fn start(self, mut config: NodeConfig) -> Result<Node, StartError> {
+        (config.simulated_wire_levels, config.wire_level) = (Some(self.0), self.1);
+        Node::start(config).await
+    }
 }
 
 /// Three durable members, and the keys of the writes that they have acknowledged.
@@ -53,7 +58,7 @@ impl Cluster {
             (tempfile::tempdir().unwrap(), Mutex::default(), Mutex::default());
         let cluster = Self { mode, folder, nodes, acknowledged };
         for at in 0..3 {
-            cluster.start(at, release(levels, held_at)).await.unwrap();
+            cluster.start(at, Release(levels, held_at)).await.unwrap();
         }
         cluster.settle().await;
         Arc::new(cluster)
@@ -71,12 +76,12 @@ impl Cluster {
         config
     }
 
-    async fn start(&self, at: usize, options: StartOptions) -> Result<(), StartError> {
+    async fn start(&self, at: usize, release: Release) -> Result<(), StartError> {
         let mut config = self.config(&format!("node-{at}"));
         config.storage = Some(StorageConfig::new(self.folder.path().join(&config.name)));
         let deadline = Instant::now() + DEADLINE;
         loop {
-            match Node::start_with(config.clone(), options.clone()).await {
+            match release.start(config.clone()).await {
                 // A write in progress may still hold the closed node, and with it the directory.
                 Err(StartError::Storage(_)) if Instant::now() < deadline => {
                     sleep(Duration::from_millis(10)).await;
@@ -95,9 +100,9 @@ impl Cluster {
         node.close().await;
     }
 
-    async fn restart(&self, at: usize, options: StartOptions) {
+    async fn restart(&self, at: usize, release: Release) {
         self.stop(at).await;
-        self.start(at, options).await.unwrap();
+        self.start(at, release).await.unwrap();
         self.settle().await;
     }
 
@@ -167,7 +172,7 @@ async fn upgrade_under_load(mode: Mode) {
     for at in 0..3 {
         cluster.progress().await;
         assert_eq!(cluster.levels(), [OLD_LEVEL; 3], "with {at} upgraded");
-        cluster.restart(at, release(NEW, None)).await;
+        cluster.restart(at, Release(NEW, None)).await;
     }
     until("the new level", async || cluster.levels() == [NEW_LEVEL; 3]).await;
     cluster.progress().await;
@@ -198,12 +203,12 @@ fn a_strong_cluster_upgrades_under_load() {
 fn a_member_that_is_down_holds_the_level_until_it_is_retired() {
     block_on(async {
         let cluster = Cluster::new(Mode::Eventual, OLD, None).await;
-        cluster.restart(0, release(NEW, None)).await;
-        cluster.restart(1, release(NEW, None)).await;
+        cluster.restart(0, Release(NEW, None)).await;
+        cluster.restart(1, Release(NEW, None)).await;
         let old = cluster.running()[2].id();
         cluster.stop(2).await;
         // A restart reads the absent member's level from disk.
-        cluster.restart(1, release(NEW, None)).await;
+        cluster.restart(1, Release(NEW, None)).await;
         assert_eq!(cluster.levels(), [OLD_LEVEL; 2]);
         cluster.running()[0].retire(&old.to_string()).unwrap();
         until("the new level", async || cluster.levels() == [NEW_LEVEL; 2]).await;
@@ -215,27 +220,27 @@ fn a_member_that_is_down_holds_the_level_until_it_is_retired() {
 fn a_held_level_allows_a_rollback_and_a_risen_one_does_not() {
     block_on(async {
         let cluster = Cluster::new(Mode::Eventual, NEW, Some(OLD_LEVEL)).await;
-        cluster.restart(0, release(OLD, None)).await;
+        cluster.restart(0, Release(OLD, None)).await;
         for at in 0..3 {
             assert_eq!(cluster.levels(), [OLD_LEVEL; 3]);
-            cluster.restart(at, release(NEW, None)).await;
+            cluster.restart(at, Release(NEW, None)).await;
         }
         until("the new level", async || cluster.levels() == [NEW_LEVEL; 3]).await;
 
-        let joiner = Node::start_with(cluster.config("joiner"), release(OLD, None)).await.unwrap();
+        let joiner = Release(OLD, None).start(cluster.config("joiner")).await.unwrap();
         until("three refusals", async || joiner.status().refused >= 3).await;
         assert!(joiner.status().peers.is_empty());
         assert!(cluster.running().iter().all(|node| node.members().len() == 3));
         joiner.close().await;
 
         cluster.stop(0).await;
-        for options in [release(OLD, None), release(NEW, Some(OLD_LEVEL))] {
+        for options in [Release(OLD, None), Release(NEW, Some(OLD_LEVEL))] {
             let error = cluster.start(0, options).await.unwrap_err().to_string();
             assert!(error.contains("already uses a higher one"), "{error}");
         }
-        let error = cluster.start(0, release(NEW, Some(20))).await.unwrap_err().to_string();
+        let error = cluster.start(0, Release(NEW, Some(20))).await.unwrap_err().to_string();
         assert!(error.contains("no longer speaks it"), "{error}");
-        cluster.start(0, release((NEW_LEVEL, NEW_LEVEL + 1), None)).await.unwrap();
+        cluster.start(0, Release((NEW_LEVEL, NEW_LEVEL + 1), None)).await.unwrap();
         cluster.settle().await;
         assert_eq!(cluster.levels(), [NEW_LEVEL; 3]);
         cluster.close().await;
@@ -247,10 +252,10 @@ fn a_held_level_allows_a_rollback_and_a_risen_one_does_not() {
 fn a_newer_node_joins_at_the_level_in_use() {
     block_on(async {
         let cluster = Cluster::new(Mode::Eventual, OLD, None).await;
-        cluster.restart(0, release(NEW, None)).await;
+        cluster.restart(0, Release(NEW, None)).await;
         let mut config = cluster.config("joiner");
         config.peers.truncate(1);
-        let joiner = Node::start_with(config, release(NEW, None)).await.unwrap();
+        let joiner = Release(NEW, None).start(config).await.unwrap();
         until("readiness", async || joiner.unready().await.is_none()).await;
         until("the roster", async || joiner.wire_status().members.len() == 3).await;
         assert_eq!((joiner.wire_status().level, cluster.levels()), (OLD_LEVEL, vec![OLD_LEVEL; 3]));
@@ -268,9 +273,8 @@ fn data_shards_follow_the_level_of_the_cluster() {
             let mut config = NodeConfig::new(format!("node-{at}"), NodeIdentity::fresh().unwrap());
             (config.peers, config.expects_peers) =
                 (nodes.iter().map(Node::address).collect(), true);
-            let mut options = release(levels, None);
-            options.layout = Some(Layout::new(12, 2).unwrap());
-            nodes.push(Node::start_with(config, options).await.unwrap());
+            config.layout = Some(Layout::new(12, 2).unwrap());
+            nodes.push(Release(levels, None).start(config).await.unwrap());
         }
         let levels = |nodes: &[Node]| -> Vec<u8> {
             nodes.iter().flat_map(|node| node.wire_status().shards).map(|it| it.level).collect()
