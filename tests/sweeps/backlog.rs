@@ -24,8 +24,13 @@ struct Case {
     is_uplink: bool,
     value_bytes: usize,
     percent: f64,
-    /// How long the slow peer is switched off as the load begins.
+    /// How long the slow peer is away as the load begins.
     absence: Duration,
+    /// Whether it is switched off meanwhile. Otherwise it is cut off.
+    is_restarted: bool,
+    round_trip: Duration,
+    /// In strong mode, the slow peer is no voter.
+    mode: Mode,
 }
 
 const DOWNLINK: Case = Case {
@@ -35,6 +40,9 @@ const DOWNLINK: Case = Case {
     value_bytes: 4_000,
     percent: 70.0,
     absence: Duration::ZERO,
+    is_restarted: true,
+    round_trip: Duration::from_micros(500),
+    mode: Mode::Eventual,
 };
 
 const CASES: [Case; 9] = [
@@ -53,6 +61,7 @@ const CASES: [Case; 9] = [
 struct Outcome {
     /// The median time until all nodes have a write.
     median: Duration,
+    longest: Duration,
     /// All bytes on the narrow link, over those of the pushes that must cross it.
     copies: f64,
 }
@@ -60,16 +69,19 @@ struct Outcome {
 impl Case {
     fn start(self, interval: Duration, is_eager: bool, seed: u64) -> Result<Cluster, Broken> {
         let link = if self.is_uplink { "ports" } else { "downlinks" };
-        let text = format!("{link}.{SLOW} = '1 Mbit/s'\ndefault.latency = '250us'");
+        let latency = self.round_trip.as_micros() / 2;
+        let text = format!("{link}.{SLOW} = '1 Mbit/s'\ndefault.latency = '{latency}us'");
         let mut conditions = Conditions::new(self.nodes, profile(&text));
         conditions.layout = self.shards.map(|it| Layout::new(it, self.nodes).expect("a layout"));
         (conditions.interval, conditions.is_eager, conditions.seed) = (interval, is_eager, seed);
+        conditions.voters = 3;
         let mut cluster = Cluster::new(conditions);
-        cluster.form(Mode::Eventual)?;
+        cluster.form(self.mode)?;
+        assert!(self.mode == Mode::Eventual || !cluster.is_voter(SLOW), "{self:?}, seed {seed}");
         Ok(cluster)
     }
 
-    /// Writes at random times. Fails unless each write arrives within 20 s of the last.
+    /// Writes at random times. Fails unless each write arrives within 20 s of the last, and the cluster comes to rest.
     fn run(self, interval: Duration, is_eager: bool, seed: u64) -> Result<Outcome, Broken> {
         let (mut cluster, mut rng) =
             (self.start(interval, is_eager, seed)?, fastrand::Rng::with_seed(seed));
@@ -79,8 +91,10 @@ impl Case {
         let mut due = Vec::from_iter((0..count as usize).map(|_| LOAD_TIME.mul_f64(rng.f64())));
         due.sort_unstable_by(|one, other| other.cmp(one));
         let (began_at, mut open, mut times) = (cluster.now(), Vec::new(), Vec::new());
-        if !self.absence.is_zero() {
-            cluster.crash(SLOW);
+        match (self.absence, self.is_restarted) {
+            (Duration::ZERO, _) => {}
+            (_, true) => cluster.crash(SLOW),
+            (_, false) => cluster.cut_off(SLOW),
         }
         for elapsed in (1..).map(|it| it * MS) {
             if elapsed == self.absence {
@@ -92,8 +106,12 @@ impl Case {
                 open.push((cluster.set(writer, self.value_bytes)?, cluster.now()));
             }
             cluster.pass(MS)?;
-            let has_arrived =
-                |(key, _): &mut _| elapsed > self.absence && cluster.has_arrived(*key);
+            // Checking a whole backlog at each step would take most of the run's time.
+            let has_arrived = |(key, at): &mut _| {
+                let age_ms = cluster.now().since(*at).as_millis();
+                let is_due = age_ms.is_multiple_of((1 + age_ms / 50).next_power_of_two());
+                elapsed > self.absence && is_due && cluster.has_arrived(*key)
+            };
             times.extend(open.extract_if(.., has_arrived).map(|(_, at)| cluster.now().since(at)));
             if elapsed >= LOAD_TIME && open.is_empty() {
                 break;
@@ -108,15 +126,18 @@ impl Case {
         let (received, sent) = cluster.traffic(SLOW);
         let bytes = if self.is_uplink { sent } else { received };
         let copies = bytes as f64 / (write_bytes * times.len() as f64);
-        let outcome = Outcome { median: median(times), copies };
+        let longest = times.iter().copied().max().unwrap_or_default();
+        let outcome = Outcome { median: median(times), longest, copies };
         eprintln!("{self:?}, every {interval:?}, pushes: {is_eager}, seed {seed}: {outcome:?}");
+        cluster.settle()?;
         Ok(outcome)
     }
 }
 
 /// Returns each interval with each seed.
-fn runs() -> impl Iterator<Item = (Duration, u64)> {
-    let seeds = std::env::var("QUORUMOR_TEST_SEEDS").map_or(2, |it| it.parse().expect("a number"));
+fn runs(default_seeds: u64) -> impl Iterator<Item = (Duration, u64)> {
+    let seeds = std::env::var("QUORUMOR_TEST_SEEDS")
+        .map_or(default_seeds, |it| it.parse().expect("a number"));
     (1..=seeds).flat_map(|seed| [100 * MS, SECOND].map(|interval| (interval, seed)))
 }
 
@@ -125,7 +146,7 @@ fn rounds_add_little_to_the_pushes() -> Result<(), Broken> {
     let mut misses = Vec::new();
     for case in CASES {
         let mut baselines = BTreeMap::new();
-        for (interval, seed) in runs() {
+        for (interval, seed) in runs(2) {
             let pushes_alone = match baselines.entry(seed) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
@@ -148,7 +169,7 @@ fn rounds_add_little_to_the_pushes() -> Result<(), Broken> {
 fn rounds_alone_repeat_little() -> Result<(), Broken> {
     let mut misses = Vec::new();
     for case in CASES.into_iter().filter(|it| it.shards.is_none()) {
-        for (interval, seed) in runs() {
+        for (interval, seed) in runs(2) {
             let outcome = case.run(interval, false, seed)?;
             if outcome.copies > 1.5 {
                 misses.push(format!("{case:?}, every {interval:?}, seed {seed}: {outcome:?}"));
@@ -159,25 +180,63 @@ fn rounds_alone_repeat_little() -> Result<(), Broken> {
     Ok(())
 }
 
+/// All peers have the writes that the slow one has missed, and it links with all of them at once.
 #[test]
 fn a_returning_peer_is_not_flooded() -> Result<(), Broken> {
-    check_returns(&[(5, 2 * SECOND), (20, 2 * SECOND), (20, 8 * SECOND)])
-}
-
-#[test]
-#[ignore = "known fault: up to 1.63 copies cross the link; a few bytes more or less in a handshake decide that"]
-fn known_fault_one_of_five_peers_is_flooded_after_a_longer_absence() -> Result<(), Broken> {
-    check_returns(&[(5, 8 * SECOND)])
-}
-
-/// All peers have the writes that the slow one has missed, and it links with all of them at once.
-fn check_returns(cases: &[(usize, Duration)]) -> Result<(), Broken> {
     let mut misses = Vec::new();
-    for &(nodes, absence) in cases {
-        for (interval, seed) in runs() {
+    for (nodes, absence) in [(5, 2 * SECOND), (5, 8 * SECOND), (20, 2 * SECOND), (20, 8 * SECOND)] {
+        for (interval, seed) in runs(2) {
             let case = Case { nodes, absence, percent: 50.0, ..DOWNLINK };
             let outcome = case.run(interval, true, seed)?;
             if outcome.copies > 1.5 {
+                misses.push(format!("{case:?}, every {interval:?}, seed {seed}: {outcome:?}"));
+            }
+        }
+    }
+    assert!(misses.is_empty(), "{misses:#?}");
+    Ok(())
+}
+
+#[test]
+fn rounds_alone_keep_up_on_a_far_link() -> Result<(), Broken> {
+    let far = Case { round_trip: 100 * MS, percent: 50.0, ..DOWNLINK };
+    let cases = [
+        far,
+        Case { percent: 33.0, value_bytes: 500, ..far },
+        Case { shards: Some(4), ..far },
+        Case { is_uplink: true, ..far },
+        Case { absence: 4 * SECOND, ..far },
+    ];
+    check_catching_up(&cases, false)
+}
+
+#[test]
+fn a_non_voter_catches_up_under_load() -> Result<(), Broken> {
+    let cut = Case {
+        mode: Mode::Strong,
+        absence: 4 * SECOND,
+        is_restarted: false,
+        percent: 50.0,
+        ..DOWNLINK
+    };
+    let cases = [
+        cut,
+        Case { percent: 33.0, value_bytes: 500, ..cut },
+        Case { is_restarted: true, ..cut },
+        Case { round_trip: 100 * MS, ..cut },
+        Case { shards: Some(4), ..cut },
+    ];
+    check_catching_up(&cases, true)
+}
+
+/// The slow peer must have caught up long before the load ends, with under twice the values' bytes.
+fn check_catching_up(cases: &[Case], is_eager: bool) -> Result<(), Broken> {
+    let mut misses = Vec::new();
+    for case in cases {
+        for (interval, seed) in runs(1) {
+            let outcome = case.run(interval, is_eager, seed)?;
+            let overhead = 1.0 + OVERHEAD_BYTES as f64 / case.value_bytes as f64;
+            if outcome.copies * overhead >= 2.0 || outcome.longest > 4 * case.absence + 5 * SECOND {
                 misses.push(format!("{case:?}, every {interval:?}, seed {seed}: {outcome:?}"));
             }
         }

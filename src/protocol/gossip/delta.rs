@@ -355,6 +355,7 @@ impl Exchanges {
         drops_outgoing: bool,
     ) {
         if drops_incoming {
+            self.pacing.forget(peer);
             self.incoming.retain(|(from, _)| *from != peer);
         }
         if drops_outgoing {

@@ -8,7 +8,7 @@
 //! - `overlay`: other ways to spread writes, for experiments.
 //! - `schedule`: when a round starts, and with which peer.
 //! - `round`, `delta`: digests and the deltas that answer them. An *exchange* is the transfer of one delta.
-//! - `pacing`: offers a large delta before sending it, so that a round does not repeat what is already on its way.
+//! - `pacing`: decides when a delta is offered and requested, so that rounds do not repeat what is on its way.
 //! - `source`: switching to a faster peer when fetching all data (a *full sync*) from the first one is slow.
 //! - `repair`: a full comparison when vectors are equal but cells differ.
 //! - `queries`: queries about whether a peer holds a write.

@@ -60,8 +60,6 @@ pub(crate) struct Peer {
     pub(crate) round_trip: Duration,
     /// A shorter round trip that the link had before, and until when it counts; see `Peer::base_round_trip`.
     earlier_round_trip: (Duration, Time),
-    /// The shortest of all values that `round_trip` had before.
-    shortest_earlier_round_trip: Duration,
     /// Whether this node accepts writes from the peer, and whether it sends writes to the peer.
     pub(crate) accepts_writes: bool,
     pub(crate) sends_writes: bool,
@@ -149,7 +147,6 @@ impl Peer {
             has_had_round: false,
             round_trip,
             earlier_round_trip: (round_trip, Time::START),
-            shortest_earlier_round_trip: Duration::MAX,
             accepts_writes: skips_handshake,
             sends_writes: skips_handshake,
             knows_us_as: None,
@@ -177,14 +174,8 @@ impl Peer {
         if now < until { earlier.min(self.round_trip) } else { self.round_trip }
     }
 
-    /// Returns the shortest round trip since the link came up, which no queue raises, however long it lasts.
-    pub(super) fn shortest_round_trip(&self) -> Duration {
-        self.shortest_earlier_round_trip.min(self.round_trip)
-    }
-
     /// Keeps the present round trip in `base_round_trip` for a while. Call it before the round trip changes.
     pub(super) fn remember_round_trip(&mut self, now: Time) {
-        self.shortest_earlier_round_trip = self.shortest_round_trip();
         if self.round_trip <= self.base_round_trip(now) {
             self.earlier_round_trip = (self.round_trip, now + BASE_ROUND_TRIP_LIFETIME);
         }

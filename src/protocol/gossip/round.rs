@@ -15,7 +15,9 @@
 //! A side that has nothing to send omits its message. Any message can be lost without blocking anything, and the next
 //! round makes up for it.
 //!
-//! A large delta costs two more messages, because it is offered first (`pacing`).
+//! A large delta costs two more messages, because it is offered first. A node whose answers come late opens its rounds as
+//! if its vector were long (`pacing`). A side that has writes for the other, but will not send them, answers with a
+//! digest that asks for nothing: a *refusal*.
 //!
 //! A message's `Interest` (its `wish` field) gives the directions that its sender asks for: `take` to receive the
 //! writes that it lacks, and `give` to send those that the peer lacks.
@@ -118,7 +120,9 @@ impl Gossip {
             return;
         }
         let round = RoundId(state.rng().u64(..));
-        let is_short = state.vector().ranges() <= INLINE_RANGES_MAX;
+        // Without the digest, the peer answers with an offer instead of a delta.
+        let is_short = state.vector().ranges() <= INLINE_RANGES_MAX
+            && !(strategy.takes() && self.needs_offer(state, now, peer));
         let digest = is_short.then(|| self.prepare_digest(state, peer, round));
         let take = strategy.takes()
             && self.may_request(state, peer, now)
@@ -183,7 +187,13 @@ impl Gossip {
                 // The opener's vector was too long to include, so send ours. Reverse the directions: we take if the
                 // opener gives, and give if it takes.
                 let may_request = self.may_request(state, peer, now);
-                let take = interest.give && may_request && self.may_pull(state, now, peer_round);
+                let mut take = interest.give && may_request;
+                if take && self.needs_offer(state, now, peer) {
+                    // Only the opener of a round can ask for an offer.
+                    self.open_round_with_strategy(Strategy::Pull, state, now, peer, output);
+                    take = false;
+                }
+                let take = take && self.may_pull(state, now, peer_round);
                 let interest = Interest { take, give: interest.take };
                 if interest.take || interest.give {
                     self.send_digest(state, peer, round, interest, output);
@@ -247,6 +257,21 @@ impl Gossip {
         state.sender().send(peer, Lane::Exchange { round, last: true }, message, output);
     }
 
+    /// Tells a peer not to wait for the delta that it has requested, by a digest that neither takes nor gives.
+    pub(crate) fn refuse_request(
+        &mut self,
+        state: &Replicated,
+        of: PeerRound,
+        output: &mut Output,
+    ) {
+        self.send_digest(state, of.peer, of.round, Interest { take: false, give: false }, output);
+    }
+
+    /// Handles a peer's [`Self::refuse_request`].
+    pub(crate) fn receive_refusal(&mut self, of: PeerRound) {
+        self.exchanges.pacing.end_request(of);
+    }
+
     /// Compares the peer's digest with our version vector. Sends a delta if the peer lacks writes and wants to `take`
     /// them, and our digest if it can `give` us some.
     pub(crate) fn receive_digest(
@@ -279,7 +304,7 @@ impl Gossip {
     /// Starts sending the cells whose dots are not in `theirs`, with our digest if `sends_digest`. If they are
     /// many, it may only offer them.
     ///
-    /// Returns false, and sends nothing, if there are no such cells, if this node may not send writes to the peer, if
+    /// Returns false, and sends no cells, if there are no such cells, if this node may not send writes to the peer, if
     /// it is already sending a delta for this round, or if too many deltas are in flight.
     fn send_delta(
         &mut self,
@@ -293,6 +318,9 @@ impl Gossip {
         let link = self.peers.live(peer);
         let wants_full_copy = link.is_some_and(|link| link.awaits_full_copy);
         let may_send = !state.config().roster || link.is_some_and(|link| link.sends_writes);
+        if !may_send {
+            self.refuse_request(state, peer_round, output);
+        }
         if self.exchanges.outgoing_index(peer, round).is_some() || !may_send {
             return false;
         }
@@ -326,6 +354,7 @@ impl Gossip {
         }
         let is_last = chunk.captured.is_some();
         if !is_last && !self.exchanges.may_send_multi_chunk(peer, now) {
+            self.refuse_request(state, peer_round, output);
             return false;
         }
         let digest = sends_digest.then(|| self.prepare_digest(state, peer, round));
@@ -468,6 +497,7 @@ impl Gossip {
         output: &mut Output,
     ) {
         for (peer, round) in self.exchanges.remove(should_abort) {
+            self.exchanges.pacing.end_request(PeerRound { peer, round });
             state.counters_mut().deltas_given_up += 1;
             output.events.push(Event::GivenUp { peer, round });
         }
@@ -489,7 +519,7 @@ impl Gossip {
         let now = state.now();
         let action = self.exchanges.track_chunk(peer, round, &chunk, now);
         let is_last = chunk.captured.is_some() || action == ChunkAction::Decline;
-        self.exchanges.pacing.on_chunk(now, PeerRound { peer, round }, is_last);
+        self.on_chunk(now, PeerRound { peer, round }, load.bytes, is_last);
         let index = match action {
             ChunkAction::Track(index) => index,
             ChunkAction::Ignore => return None,
@@ -616,6 +646,12 @@ impl Gossip {
             self.exchanges.extend_deadlines(now + PATIENCE / 2);
         }
         let slack = self.exchange_slack(now);
-        self.abort_exchanges(state, |_, deadline| deadline + slack <= now, output);
+        let has_stalled = |_, deadline| deadline + slack <= now;
+        let stalled =
+            self.exchanges.outgoing.iter().filter(|(to, it)| has_stalled(*to, it.deadline));
+        for of in Vec::from_iter(stalled.map(|(to, it)| PeerRound { peer: *to, round: it.round })) {
+            self.refuse_request(state, of, output);
+        }
+        self.abort_exchanges(state, has_stalled, output);
     }
 }

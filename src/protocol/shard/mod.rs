@@ -499,9 +499,11 @@ impl Shard {
             Message::Open { round, hash, fingerprint, digest, wish: mut interest } => {
                 // This is a round's first message. `take` means that the peer wants the cells that it lacks. Clear it
                 // if the peer is a voter to which the log will bring them anyway.
-                interest.take = interest.take
-                    && digest.as_ref().is_none_or(|it| self.needs_delta(now, peer, it, output));
                 let peer_round = PeerRound { peer, round };
+                interest.take = interest.take
+                    && digest
+                        .as_ref()
+                        .is_none_or(|it| self.needs_delta(now, peer_round, it, output));
                 let opening = Opening { hash, fingerprint, digest, interest };
                 let has_other_cells =
                     self.gossip.receive_open(&mut self.state, now, peer_round, opening, output);
@@ -510,8 +512,11 @@ impl Shard {
                 }
             }
             Message::Digest { round, digest, wish: mut interest } => {
-                interest.take = interest.take && self.needs_delta(now, peer, &digest, output);
                 let peer_round = PeerRound { peer, round };
+                if !interest.take && !interest.give {
+                    self.gossip.receive_refusal(peer_round);
+                }
+                interest.take = interest.take && self.needs_delta(now, peer_round, &digest, output);
                 self.gossip.receive_digest(
                     &mut self.state,
                     now,

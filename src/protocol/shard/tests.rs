@@ -604,7 +604,7 @@ fn many_peers_can_sync_one_node_concurrently() {
 }
 
 /// A node sends at most 8 deltas of several chunks at once. Here 8 peers each get a first chunk and never ask for the
-/// next. A ninth such delta is not started, but one that fits into a single chunk still goes out.
+/// next. A ninth such delta is refused, but one that fits into a single chunk still goes out.
 #[test]
 fn a_single_chunk_delta_bypasses_the_exchange_limit() {
     let mut cluster = Cluster::new(1, |config| config.delta_bytes_max = 200);
@@ -613,20 +613,22 @@ fn a_single_chunk_delta_bypasses_the_exchange_limit() {
     }
     // Each peer only wants to receive a delta.
     let interest = Interest { take: true, give: false };
-    let mut replies_to_digest = |peer: u128, peer_vector| {
+    let mut chunks_for_digest = |peer: u128, peer_vector| {
         let round = RoundId(peer as u64);
         let message = Message::Digest { round, digest: Digest(peer_vector), wish: interest };
         cluster.in_flight.clear();
         cluster.handle(0, Input::Message(NodeId(peer), envelope_for(1, message)));
-        cluster.in_flight.len()
+        assert_eq!(cluster.in_flight.len(), 1, "a request gets a chunk or a refusal");
+        let envelope: Envelope = codec::decode(&cluster.in_flight[0].2).unwrap();
+        usize::from(matches!(envelope.message, Message::Delta { .. }))
     };
     assert!(
-        (10..18).all(|peer| replies_to_digest(peer, vector_of(&[])) == 1),
+        (10..18).all(|peer| chunks_for_digest(peer, vector_of(&[])) == 1),
         "each of 8 peers gets a first chunk"
     );
-    assert_eq!(replies_to_digest(18, vector_of(&[])), 0, "the limit on deltas is reached");
+    assert_eq!(chunks_for_digest(18, vector_of(&[])), 0, "the limit on deltas is reached");
     let nearly_all: Vec<_> = (1..50).map(|seq| (1, seq)).collect();
-    assert_eq!(replies_to_digest(19, vector_of(&nearly_all)), 1);
+    assert_eq!(chunks_for_digest(19, vector_of(&nearly_all)), 1);
 }
 
 /// Every stream that is opened for an exchange is also closed.
