@@ -5,8 +5,8 @@
 //! round. Partners cannot see each other's queues, so the receiver must decide.
 //!
 //! The rule is the same in both modes, with or without pushes: **while answers come late, a node awaits one delta at a
-//! time.** An answer is *late* if it takes clearly longer than the round trip. One late peer may have a slow link of its
-//! own, so the rule then holds for that peer alone. With two, this node's link is *narrow* until a delta is prompt.
+//! time.** An answer is *late* if it takes clearly longer than the round trip. One late peer may have a slow link of
+//! its own, so the rule then holds for that peer alone. With two, this node's link is *narrow* until a delta is prompt.
 //!
 //! A peer's digest that shows missing writes is an *offer*, and so is its handshake. A *request* is the digest with
 //! which this node asks for those writes. It stays open until its delta, another offer or a refusal has arrived, or the
@@ -17,8 +17,8 @@
 //! | Late, or the link is narrow | Once pushes have stopped delivering its dots, and no request is open |
 //! | Prompt | At once, unless two requests are overdue, or two others are asked for the same dots |
 //!
-//! A queue of pushes can form before any delta has been late. So a sender, too, offers a large delta first, and sends it
-//! if the peer asks again in that round.
+//! A queue of pushes can form before any delta has been late. So a sender, too, offers a large delta first, and sends
+//! it if the peer asks again in that round.
 //!
 //! Digests and deltas mean the same as in any round, so a peer of any release takes part.
 

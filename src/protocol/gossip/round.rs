@@ -15,8 +15,8 @@
 //! A side that has nothing to send omits its message. Any message can be lost without blocking anything, and the next
 //! round makes up for it.
 //!
-//! A large delta costs two more messages, because it is offered first. A node whose answers come late opens its rounds as
-//! if its vector were long (`pacing`). A side that has writes for the other, but will not send them, answers with a
+//! A large delta costs two more messages, because it is offered first. A node whose answers come late opens its rounds
+//! as if its vector were long (`pacing`). A side that has writes for the other, but will not send them, answers with a
 //! digest that asks for nothing: a *refusal*.
 //!
 //! A message's `Interest` (its `wish` field) gives the directions that its sender asks for: `take` to receive the

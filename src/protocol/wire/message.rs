@@ -64,7 +64,8 @@ pub struct Span {
     pub last: NodeId,
 }
 
-/// The directions in which the sender of a digest wants deltas to flow.
+/// The directions in which the sender of a digest wants deltas to flow. A `Digest` with neither refuses the
+/// receiver's request for a delta.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Interest {
     /// Pull: the sender wants the cells that it lacks.
