@@ -146,6 +146,13 @@ fn prompt_time_max(round_trip: Duration) -> Duration {
     round_trip + round_trip / 4 + QUEUE_TIME_MAX
 }
 
+/// Returns the bytes of `writes` that a round could send again. Messages only name a large value, and a peer fetches it
+/// once.
+fn repeatable_bytes(writes: &[Write]) -> usize {
+    let sizes = writes.iter().flat_map(|it| &it.cells).map(CellWrite::bytes);
+    sizes.filter(|it| *it < LARGE_BYTES).sum()
+}
+
 fn remember<T>(list: &mut VecDeque<T>, item: T) {
     list.drain(..list.len().saturating_sub(ROUNDS_MAX - 1));
     list.push_back(item);
@@ -247,8 +254,7 @@ impl Pacing {
 impl Gossip {
     #[inline]
     pub(crate) fn on_push(&mut self, now: Time, writes: &[Write]) {
-        let bytes =
-            u32::try_from(writes.iter().map(Write::bytes).sum::<usize>()).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(repeatable_bytes(writes)).unwrap_or(u32::MAX);
         let until = &mut self.exchanges.pacing.expects_pushes_until;
         *until = now + (until.since(now) + WAIT_PER_PUSHED_BYTE * bytes).min(PUSH_WAIT_MAX);
     }
@@ -341,9 +347,7 @@ impl Gossip {
         } else {
             bytes.saturating_mul(SMALL_FACTOR_WITHOUT_PUSHES)
         };
-        // A large value does not count. Messages only name it, and the peer fetches it once.
-        let sizes = writes.iter().flat_map(|it| &it.cells).map(CellWrite::bytes);
-        sizes.filter(|it| *it < LARGE_BYTES).sum::<usize>() > bytes_max
+        repeatable_bytes(writes) > bytes_max
     }
 
     /// Whether to send a peer a digest that asks for writes, before it has shown its own digest in this round. That
