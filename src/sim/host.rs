@@ -246,6 +246,7 @@ impl Replica {
             wall,
             unwritable_reason: None,
             is_stopping: false,
+            is_disk_full: false,
             shortage_reason: None,
         };
         agent.as_mut().map(|agent| run(agent, &mut context))

@@ -8,9 +8,9 @@
 //! A snapshot starts when the journal has used 1 MB. If it is still running at 2 MB, writes that add data wait for it,
 //! and at 3 MB all writes do. At 3.5 MB the journal discards records rather than take the snapshot's space.
 //!
-//! This file has no I/O. `space` measures the disk.
-
-use super::space::Estimate;
+//! Writes that are already under way may take the state up to 15.5 MB, which is the largest whose snapshot fits.
+//!
+//! This file has no I/O and no state. `space` keeps the current numbers.
 
 const MARGINS: i64 = 32;
 
@@ -18,14 +18,17 @@ const MARGINS: i64 = 32;
 const STATE_MARGINS: i64 = 14;
 
 /// The margins of the journal that are kept for deletes, votes and a resync.
-const SHARE_MARGINS: i64 = 2;
+pub(super) const SHARE_MARGINS: i64 = 2;
 
 /// The spare file holds space that no other program can take, and counts as free. It has this size, plus that of the
 /// records of a flush. Half of this size is kept for the snapshot of the emptied store.
 pub(super) const SPARE_BYTES: i64 = 2 << 20;
 
+/// How many records of the log may follow one before any writer notices: three copies of a write from each of three voters.
+const LOG_RECORDS_UNDER_WAY: i64 = 9;
+
 /// The shortest segment: one block of most file systems.
-const SEGMENT_BYTES_MIN: i64 = 4 << 10;
+pub(super) const SEGMENT_BYTES_MIN: i64 = 4 << 10;
 
 /// A budget and its use, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -37,15 +40,6 @@ pub(crate) struct Budget {
     pub(super) snapshot: i64,
     /// `snapshot`, plus what deleting all keys would add to it.
     pub(super) state: i64,
-}
-
-/// The sizes at the time when the snapshot ceased to fit.
-#[derive(Debug)]
-pub(super) struct Shortage {
-    budget: Budget,
-    estimate: Estimate,
-    /// The longest record since then, which may be the write that began the shortage.
-    record: i64,
 }
 
 /// Which writes must wait for the disk.
@@ -71,6 +65,12 @@ impl Budget {
         (self.total - self.margin()) / 2 - self.state.min(self.state_bytes_max())
     }
 
+    /// Returns what each of `writer_count` nodes may have under way, so that a snapshot still fits if all do.
+    #[inline]
+    pub(crate) fn under_way_bytes_max(self, writer_count: usize) -> i64 {
+        Self { state: self.state_bytes_max(), ..self }.write_bytes_max() / writer_count as i64
+    }
+
     pub(crate) fn state_bytes(self) -> i64 {
         self.state
     }
@@ -81,7 +81,7 @@ impl Budget {
     }
 
     /// Whether a snapshot fits. One of half the budget does not count, because no later one could replace it.
-    pub(super) fn fits_snapshot(self) -> bool {
+    pub(crate) fn fits_snapshot(self) -> bool {
         self.room() >= self.margin() / 4 && 2 * self.snapshot < self.total
     }
 
@@ -121,58 +121,13 @@ impl Budget {
         self.state_bytes_max().min(self.state + self.room() - self.margin() / 4).max(0)
     }
 
-    /// Returns the length of the next segment, or `None` if the journal must not grow by `bytes_min`.
+    /// Returns by how much the files may grow without taking the snapshot's space. Some is kept in case the state grows.
     ///
-    /// The journal leaves space for the snapshot. If that does not fit anyway, only deletes can help, and the journal
-    /// grows by [`Self::bytes_for_deletes`], unless peers go on adding data. The write that has made the state too large
-    /// is kept too, or nobody could delete it. A voter has it twice.
-    ///
-    /// `expected_files` includes the records that wait for the disk.
-    pub(super) fn segment_bytes(
-        self,
-        bytes_min: i64,
-        has_gap: bool,
-        estimate: Estimate,
-        expected_files: i64,
-        shortage: &mut Option<Shortage>,
-    ) -> Option<i64> {
-        let margin = self.margin();
-        // Segments are preallocated, so they must be short beside the margins.
-        let (wanted, available) = if has_gap || self.fits_snapshot() {
-            *shortage = None;
-            // After a gap the snapshot is running already, and waits for these records.
-            let kept = if has_gap { margin / 16 } else { margin / 2 };
-            ((self.room() / 16).max(margin / 2), self.room() - kept)
-        } else {
-            let began = shortage.get_or_insert(Shortage { budget: self, estimate, record: 0 });
-            began.record = began.record.max(bytes_min);
-            let share = if estimate.deletable > began.estimate.deletable + began.record + margin / 8
-            {
-                0
-            } else {
-                let granted = self.bytes_for_deletes(began, estimate.flush, expected_files);
-                began.budget.files + granted + 2 * began.record - self.files
-            };
-            (margin / 8, share.min(self.total - self.files - SPARE_BYTES / 2))
-        };
-        let bytes_min = bytes_min.max(SEGMENT_BYTES_MIN);
-        (available >= bytes_min).then(|| wanted.clamp(bytes_min, available))
-    }
-
-    /// Returns by how much the journal may grow during a shortage.
-    ///
-    /// If the records of a flush fit, deleting is sure to end the shortage. The journal then gets its share, the deletes'
-    /// own records, and as much as the state shrinks. Otherwise it takes only deletes that free far more than they cost.
-    /// Those of small keys would take the snapshot's space as fast as they shrink the state. Its advance for them is
-    /// reduced by what the snapshot lacked from the start, or each restart would grant it again.
-    fn bytes_for_deletes(self, began: &Shortage, flush: i64, expected_files: i64) -> i64 {
-        let freed = began.budget.state - self.state;
-        if expected_files + flush + SPARE_BYTES / 2 <= self.total {
-            SHARE_MARGINS * self.margin() + (began.estimate.flush - flush).max(0) + freed
-        } else {
-            let advance = self.margin() / 2 + began.budget.room().min(0);
-            advance.max(self.margin() / 16) + freed / 4
-        }
+    /// A voter cannot delete while its journal is full, so it keeps enough for more records like its next one, which has
+    /// `log_record_bytes`. After a gap little is kept: the snapshot is running already, and waits for the records.
+    pub(super) fn journal_room(self, has_gap: bool, log_record_bytes: i64) -> i64 {
+        let for_log = (LOG_RECORDS_UNDER_WAY * log_record_bytes).min(self.write_bytes_max());
+        self.room() - if has_gap { self.margin() / 16 } else { for_log.max(self.margin() / 2) }
     }
 
     /// Returns the length of the segment that a start or a snapshot begins, which is never refused.
@@ -187,7 +142,7 @@ impl Budget {
     }
 
     #[inline]
-    fn margin(self) -> i64 {
+    pub(super) fn margin(self) -> i64 {
         self.total / MARGINS
     }
 }

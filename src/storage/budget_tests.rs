@@ -7,6 +7,8 @@
 //! - Deletes work at a node whose space another program has taken.
 //! - After a flush, writes resume if the tombstones fit into the space that was free.
 
+mod cluster_tests;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,6 +18,8 @@ use super::*;
 
 /// The length of a record without its value. Keys are long, so that a few thousand tombstones fill a disk.
 const KEY_BYTES: usize = 1_000;
+
+const STEP_TIME: Duration = Duration::from_millis(50);
 
 /// A write: its key, and the length of its value, or `None` for a delete.
 type Write = (u32, Option<u32>);
@@ -34,6 +38,8 @@ struct Node<'a> {
     recovered_count: usize,
     /// The running snapshot, and the key at which it continues.
     snapshot: Option<(SnapshotWriter, u32)>,
+    /// The node's clock, which advances by `STEP_TIME` with each background step.
+    now: Instant,
 }
 
 fn encode(key: u32, (number, value): (u32, Option<u32>)) -> Vec<u8> {
@@ -79,6 +85,7 @@ impl<'a> Node<'a> {
             history,
             recovered_count: count,
             snapshot: None,
+            now: Instant::now(),
         };
         node.publish();
         node.journal.space().prepare();
@@ -103,8 +110,13 @@ impl<'a> Node<'a> {
 
     fn publish(&self) {
         let flush = size(None) * self.live_count;
-        let estimate =
-            Estimate { snapshot: self.bytes + 1, tombstones: 0, deletable: self.bytes, flush };
+        let estimate = Estimate {
+            snapshot: self.bytes + 1,
+            tombstones: 0,
+            deletable: self.bytes,
+            flush,
+            log: 0,
+        };
         self.journal.space().update_estimate(|it| *it = estimate);
     }
 
@@ -120,6 +132,7 @@ impl<'a> Node<'a> {
 
     /// Does a little of what a node does in the background: it collects tombstones and writes snapshots.
     fn step(&mut self) {
+        self.now += STEP_TIME;
         while self.journal.pending_bytes() > 0 {
             std::thread::sleep(Duration::from_micros(50));
         }
@@ -138,7 +151,7 @@ impl<'a> Node<'a> {
 
     fn continue_snapshot(&mut self) -> Result<(), StorageError> {
         let Some((mut writer, start)) = self.snapshot.take() else {
-            if self.journal.plan_snapshot(false) {
+            if self.journal.plan_snapshot(false, self.now) {
                 let mut writer = self.journal.begin_snapshot()?;
                 // This keeps the number of the last write, whose tombstone may have been collected.
                 writer.write(&encode(u32::MAX, (self.history.len() as u32, None)))?;
@@ -175,7 +188,7 @@ impl<'a> Node<'a> {
     fn admits(&mut self, adds_data: bool) -> bool {
         let pressure = if adds_data { Pressure::Growth } else { Pressure::All };
         assert!(
-            self.step_until(|it| it.space().pressure() < pressure),
+            self.step_until(|it| it.space().pressure() < pressure && !it.space().awaits_probe()),
             "waits: {}",
             self.describe()
         );
@@ -303,20 +316,23 @@ impl History<'_> {
 
     fn await_writes(&mut self) {
         self.node.step();
-        let accepts = |it: &Journal| it.is_open() && !it.space().is_short();
+        let accepts = |it: &Journal| it.is_open() && !it.space().is_lacking();
         assert!(self.node.step_until(accepts), "stuck: {}", self.node.describe());
     }
 }
 
+fn folder() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
+}
+
 fn run(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let in_memory = tempfile::tempdir_in("/dev/shm");
-    let folder = in_memory.or_else(|_| tempfile::tempdir()).unwrap();
+    let folder = folder();
     let bytes = rng.i64(4 << 20..24 << 20);
     let disk = if rng.u8(..3) == 0 {
-        Disk { bytes: 1 << 40, quota: bytes }
+        Disk { bytes: 1 << 40, quota: bytes, is_shared: false }
     } else {
-        Disk { bytes, quota: i64::MAX }
+        Disk { bytes, quota: i64::MAX, is_shared: false }
     };
     modelled_disk::set(folder.path(), disk);
     let mut history = History {
@@ -385,12 +401,40 @@ fn deletes_of_small_keys_leave_the_snapshot_s_space() {
     [90_084, 90_705, 90_755].into_iter().for_each(run);
 }
 
+/// The state grows while the journal is too slow to reach its next segment, at which it would probe.
+#[test]
+fn writers_wait_for_a_probe_that_they_have_outrun() {
+    let folder = folder();
+    modelled_disk::set(folder.path(), Disk { bytes: 1 << 40, quota: 32 << 20, is_shared: false });
+    let mut node = Node::start(folder.path(), Vec::new(), 0);
+    assert!(!node.journal.space().has_quota());
+    while !node.journal.space().awaits_probe() {
+        node.bytes += 100_000;
+        node.publish();
+        assert!(node.bytes < 14 << 20, "more than fits under the quota");
+    }
+    assert!(node.admits(true) && node.journal.space().has_quota());
+}
+
+#[test]
+fn a_sparse_spare_file_holds_no_space() {
+    let folder = folder();
+    let spare = std::fs::File::create(folder.path().join(directory::SPARE_FILE)).unwrap();
+    spare.set_len(8 << 20).unwrap();
+    let is_sparse = fs4::FileExt::allocated_size(&spare).unwrap() == 0;
+    assert_eq!(usage::Usage::read(folder.path()).spare, if is_sparse { 0 } else { 8 << 20 });
+    usage::resize_spare(folder.path(), 8 << 20).unwrap();
+    let is_allocated = fs4::FileExt::allocated_size(&spare).unwrap() >= 8 << 20;
+    assert_eq!(usage::Usage::read(folder.path()).spare == 8 << 20, is_allocated);
+}
+
 /// `QUORUMOR_TEST_SEED` sets the first of 1,000 seeds.
 #[test]
 #[ignore = "takes minutes"]
 fn writes_go_on_for_minutes() {
     let first = std::env::var("QUORUMOR_TEST_SEED").map_or(1_000, |it| it.parse().unwrap());
+    let run_both = |seed| [run, cluster_tests::run].into_iter().for_each(|run| run(seed));
     let failed =
-        (first..first + 1_000).filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
+        (first..first + 1_000).filter(|seed| std::panic::catch_unwind(|| run_both(*seed)).is_err());
     assert_eq!(failed.collect::<Vec<_>>(), [0; 0]);
 }

@@ -26,7 +26,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crc32c::{crc32c, crc32c_append};
 
 use super::error::StorageError;
-use super::space::{Estimate, Space};
+use super::estimate::Estimate;
+use super::space::Space;
 use crate::system;
 
 /// The newest layout of a directory that this program knows.

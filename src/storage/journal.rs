@@ -34,7 +34,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crc32c::crc32c;
 use event_listener::{Event, Listener};
@@ -478,19 +478,20 @@ impl Journal {
     }
 
     /// Measures the disk, and returns whether to write a snapshot now: one fits, and it closes a gap, is due by the
-    /// budget, or `is_wanted` by the caller. If none fits, writers stop waiting for one.
-    pub(crate) fn plan_snapshot(&self, is_wanted: bool) -> bool {
+    /// budget, or `is_wanted` by the caller. If none fits, writers soon stop waiting for one.
+    pub(crate) fn plan_snapshot(&self, is_wanted: bool, now: Instant) -> bool {
         let (space, state) = (self.space(), self.state());
         // A snapshot first frees the preallocated rest of the current segment.
         let fits = space.measure().fits_snapshot() || space.expected().fits_snapshot();
-        if state == State::CatchingUp {
-            return true;
-        }
         let is_possible = state == State::Open && fits;
-        let is_due = is_possible && (is_wanted || space.is_snapshot_due());
+        let is_due = state == State::CatchingUp
+            || is_possible && (is_wanted || space.expected().is_snapshot_due());
         // Only the snapshot itself shows whether the last one's obstacle is gone.
         if !is_due {
             space.set_snapshot_blocked(!is_possible);
+        }
+        if !matches!(state, State::Failed { .. } | State::Closed) {
+            space.check_patience(now);
         }
         is_due
     }
@@ -543,7 +544,7 @@ impl Journal {
     }
 
     pub(super) fn mark_snapshot_ended(&self, bytes: u64, is_complete: bool) {
-        self.space().end_snapshot(bytes, is_complete);
+        self.space().end_snapshot(bytes as i64, is_complete);
         self.shared.queue.lock().is_snapshot_running = false;
     }
 

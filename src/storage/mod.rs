@@ -41,7 +41,8 @@
 //! - `frame`: the on-disk encoding of a record. `segment`: the journal's files. `window`: reads large files.
 //! - `journal`: the handle. `writer`: its thread. `prepare`: preallocates the next segment. `counts`: metrics.
 //!   `group_commit`: when clients' writes are synced. `stall`: whether the disk hangs.
-//! - `budget`: how the disk's space is divided. `space`: measures it. `budget_tests` runs both on a `modelled_disk`.
+//! - `budget`: how the disk's space is divided. `space`: the current numbers, from `estimate`, `usage` and `quota`.
+//!   `shortage`: the journal's limit while no snapshot fits. `budget_tests` runs them on a `modelled_disk`.
 //! - `backup`: the self-verifying stream format of backups.
 //! - `snapshot`: writes and reads snapshots. `recovery`: replays a directory.
 //! - `corruption_tests`: exhaustive tests of flipped bits, truncation and lost sectors. `tests`: scripted tests.
@@ -62,6 +63,7 @@ mod corruption_tests;
 mod counts;
 mod directory;
 mod error;
+mod estimate;
 mod examine;
 mod frame;
 mod group_commit;
@@ -69,14 +71,17 @@ mod journal;
 #[cfg(test)]
 mod modelled_disk;
 mod prepare;
+mod quota;
 mod recovery;
 mod salvage;
 mod segment;
+mod shortage;
 mod snapshot;
 mod space;
 mod stall;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod window;
 mod writer;
 
@@ -86,6 +91,7 @@ pub use counts::JournalCounts;
 pub use directory::{BLOB_BYTES_MAX, Directory, FORMAT_VERSION, blob_path, has_journal, read_blob};
 pub(crate) use directory::{FORMAT_FILE, LOCK_FILE, create_if_absent, file_names, lock_holder};
 pub use error::{Rejected, Stopped, StorageError};
+pub(crate) use estimate::Estimate;
 pub use examine::{Examined, examine};
 pub use frame::PAYLOAD_BYTES_MAX;
 pub use journal::{
@@ -96,4 +102,3 @@ pub use recovery::{
 };
 pub use segment::SEGMENT_BYTES;
 pub use snapshot::{Snapshot, SnapshotWriter};
-pub(crate) use space::Estimate;

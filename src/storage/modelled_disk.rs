@@ -15,6 +15,8 @@ pub(super) struct Disk {
     pub(super) bytes: i64,
     /// A limit that the free space does not show.
     pub(super) quota: i64,
+    /// Whether the directories beside this one are on the same disk.
+    pub(super) is_shared: bool,
 }
 
 pub(super) fn set(path: &Path, disk: Disk) {
@@ -28,15 +30,21 @@ pub(super) fn used_bytes(path: &Path) -> i64 {
     files.map(|file| file.len().next_multiple_of(4096) as i64).sum()
 }
 
+/// Returns the space that all directories on a disk take.
+fn disk_used_bytes(path: &Path, disk: Disk) -> i64 {
+    let Some(parent) = path.parent().filter(|_| disk.is_shared) else { return used_bytes(path) };
+    fs::read_dir(parent).into_iter().flatten().flatten().map(|it| used_bytes(&it.path())).sum()
+}
+
 pub(super) fn free_bytes(path: &Path) -> Option<i64> {
     let disk = *DISKS.lock().get(path)?;
-    Some((disk.bytes - used_bytes(path)).max(0))
+    Some((disk.bytes - disk_used_bytes(path, disk)).max(0))
 }
 
 /// Fails as a write of `bytes` more would.
 pub(super) fn claim(path: &Path, bytes: i64) -> io::Result<()> {
     let Some(disk) = DISKS.lock().get(path).copied() else { return Ok(()) };
-    match used_bytes(path) + bytes {
+    match disk_used_bytes(path, disk) + bytes {
         used if used > disk.bytes => Err(io::ErrorKind::StorageFull.into()),
         used if used > disk.quota => Err(io::ErrorKind::QuotaExceeded.into()),
         _ => Ok(()),

@@ -5,12 +5,10 @@ use std::time::Duration;
 use crate::common::{NodeProcess, Reply, eventually};
 use crate::sealed;
 use crate::site::Site;
-use crate::space::{
-    SHARDS, STRONG, TAKES, add, await_refusal, await_snapshot, await_writes, fill, refusal, start,
-};
+use crate::space::{SHARDS, STRONG, TAKES, add, await_refusal, await_writes, fill, refusal, start};
 
 /// Writes `count` values of `value_bytes` to `key_count` keys, from four clients. None may be refused.
-fn overwrite(node: &NodeProcess, key_count: usize, value_bytes: usize, count: usize) {
+pub(crate) fn overwrite(node: &NodeProcess, key_count: usize, value_bytes: usize, count: usize) {
     std::thread::scope(|scope| {
         for first in 0..4 {
             let mut client = node.client();
@@ -157,7 +155,7 @@ fn a_board_that_a_peer_has_filled_works_once_its_data_fits() {
             keys.clone().for_each(|number| assert_eq!(add(&nodes[1], number), "OK"));
             let key_count = Reply::Integer(keys.end as i64 + 1);
             eventually("the keys", || (nodes[0].ask(&["DBSIZE"]) == key_count).then_some(()));
-            await_refusal(&nodes[0], "delete keys at a peer");
+            await_refusal(&nodes[0], "no space in the data directory: delete keys, or");
             if keys.end < 1_200 {
                 nodes[0].kill();
                 nodes[0].start_again(&[]);
@@ -219,16 +217,13 @@ fn one_value_overfills(size: usize, flags: &[&str]) {
         assert!(why.starts_with("MISCONF") && why.contains("a write of"), "{why}");
         assert_eq!(add(&nodes[0], 0), "OK");
 
-        // A short request does not show how much it adds. A voter whose snapshot lags has no room for its records.
-        (0..size).for_each(|index| await_snapshot(&site, index));
-        let length = Reply::Integer(5 << 20);
-        assert_eq!(nodes[0].ask(&["SETRANGE", "large", &((5 << 20) - 1).to_string(), "."]), length);
+        // A short request does not show how much it adds.
+        let why = nodes[0].ask(&["SETRANGE", "large", &((5 << 20) - 1).to_string(), "."]).text();
+        assert!(why.starts_with("MISCONF") && why.contains("a write of"), "{why}");
         nodes[0].end();
         nodes[0].start_again(&[]);
-        for node in &nodes {
-            await_refusal(node, "deletes work");
-        }
-        eventually("the value", || (nodes[0].ask(&["STRLEN", "large"]) == length).then_some(()));
+        await_writes(&nodes[0]);
+        assert_eq!(nodes[0].ask(&["EXISTS", "large"]), Reply::Integer(0));
         eventually("a flush", || (nodes[0].ask(&["FLUSHALL"]).text() == "OK").then_some(()));
         nodes.iter().for_each(await_writes);
     });
@@ -300,10 +295,9 @@ fn a_quota_is_a_small_disk() {
     a_quota_is_filled_and_emptied("always");
 }
 
-/// Without syncs, writes are admitted while the probe waits for the file system.
+/// Without syncs, nothing else slows the writer while the probe waits for the file system.
 #[test]
-#[ignore = "on a busy machine, about one run in 20 takes more data than the quota has room for"]
-fn known_fault_writes_outrun_the_probe_for_a_quota() {
+fn writes_do_not_outrun_the_probe_for_a_quota() {
     a_quota_is_filled_and_emptied("interval");
 }
 

@@ -32,6 +32,7 @@ mod journal;
 mod nemesis;
 mod net;
 mod only_voter;
+mod overfill;
 mod power;
 mod resources;
 mod sealed;

@@ -194,6 +194,21 @@ impl Site {
         run("ip", &[&["netns", "exec", &format!("m{index}"), "nft"][..], arguments].concat());
     }
 
+    /// Puts all data directories on the first node's disk.
+    pub(crate) fn share_first_disk(&self) {
+        for index in 1..self.size {
+            let folder = self.disk(0).join(format!("instance{index}"));
+            fs::create_dir(&folder).expect("a folder of ours");
+            succeed(tool("mount").arg("--bind").arg(folder).arg(self.disk(index)));
+        }
+    }
+
+    /// Changes the size of a disk.
+    pub(crate) fn resize(&self, index: usize, bytes: usize) {
+        let options = format!("remount,size={bytes}");
+        run("mount", &["-o", &options, &self.disk(index).display().to_string()]);
+    }
+
     /// Fills a disk to the last byte.
     pub(crate) fn fill(&self, index: usize) {
         let mut file = fs::File::options()

@@ -60,7 +60,7 @@ fn leave_little(site: &Site, index: usize) {
 }
 
 /// Waits for the snapshot that a node may have due.
-pub(crate) fn await_snapshot(site: &Site, index: usize) {
+fn await_snapshot(site: &Site, index: usize) {
     std::thread::sleep(REFUSED_FOR);
     eventually("the snapshot to end", || {
         let mut files = std::fs::read_dir(site.data(index)).expect("a folder of ours").flatten();
@@ -144,8 +144,9 @@ fn a_disk_that_peers_fill_recovers_by_deletes_or_by_the_bytes_that_it_names() {
             for number in 0..200 {
                 assert_eq!(add(&nodes[1], number), "OK");
             }
-            eventually("the last key", || {
-                (nodes[0].ask(&["EXISTS", "key199"]) == Reply::Integer(1)).then_some(())
+            // Pushes that were dropped arrive after the later ones.
+            eventually("all keys", || {
+                (nodes[0].ask(&["DBSIZE"]) == Reply::Integer(201)).then_some(())
             });
             await_refusal(&nodes[0], "no space")
         };

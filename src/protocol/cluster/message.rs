@@ -16,8 +16,9 @@ use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::transfer::{Kind, MessageSplitter, Subject};
+use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::cutoff::Term;
-use crate::protocol::wire::outcome::Refusal;
+use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::protocol::wire::ticket::Ticket;
 
 /// The prefix that distinguishes these frames from replication messages. A replication message has a 4-byte checksum
@@ -91,6 +92,15 @@ pub(crate) enum CallKind {
     OrderedRead,
     /// A read that may be answered from the replica's own data, even if that is stale.
     StaleRead,
+    /// A delete of keys that every replica has declined. In eventual mode, one with a full disk takes it now. From wire
+    /// level 31.
+    UrgentDelete,
+}
+
+impl CallKind {
+    pub(crate) fn is_write(self) -> bool {
+        matches!(self, Self::Write | Self::UrgentDelete)
+    }
 }
 
 /// Why a replica did not take a batch.
@@ -167,10 +177,11 @@ impl Message {
     /// Returns what to send instead, if anything, when the journal sync that this message waited for has failed. The
     /// calls have run but may not be durable, so their outcome becomes unknown. A confirmation would be false, so it is
     /// dropped.
-    pub(crate) fn after_failed_sync(self) -> Option<Self> {
+    pub(crate) fn after_failed_sync(self, failure: Failure) -> Option<Self> {
         match self {
             Self::Replies { batch, mut replies } => {
-                replies.iter_mut().for_each(|(_, it)| *it = Reply::Refused(Refusal::Unknown));
+                let reply = || Reply::from(Relayed::from(Outcome::failed(failure.clone())));
+                replies.iter_mut().for_each(|(_, it)| *it = reply());
                 Some(Self::Replies { batch, replies })
             }
             Self::Confirmed { .. } => None,

@@ -234,6 +234,7 @@ mod tests {
                 wall: WallTime(0),
                 unwritable_reason: None,
                 is_stopping: false,
+                is_disk_full: false,
                 shortage_reason: None,
             };
             Mover::new(1).advance_hand_over(&mut step, &placement, &mut outbox);

@@ -41,6 +41,8 @@ pub(crate) struct ReplicaContext<'a> {
     pub(crate) unwritable_reason: Option<&'a str>,
     /// Whether `unwritable_reason` is set because the node is shutting down.
     pub(crate) is_stopping: bool,
+    /// Whether it is set only because the disk is full.
+    pub(crate) is_disk_full: bool,
     /// Why the node refuses writes that add data, while it still accepts others, such as deletes.
     pub(crate) shortage_reason: Option<&'a str>,
 }

@@ -38,6 +38,17 @@ pub(crate) enum Reply {
     Void(Term),
 }
 
+impl From<Relayed> for Reply {
+    fn from(relayed: Relayed) -> Self {
+        match relayed {
+            Relayed::Executed { answer, written } => Self::Executed { answer, written },
+            Relayed::Refused(why) => Self::Refused(why),
+            // `Returned` hands a call back unexecuted. `Reply` has no such variant.
+            Relayed::Returned(_) => Self::Refused(Refusal::Busy),
+        }
+    }
+}
+
 impl Reply {
     /// Converts an outcome to the most specific reply that nodes at wire `level` can decode.
     pub(crate) fn new(outcome: Outcome, level: u8) -> Self {
@@ -48,12 +59,7 @@ impl Reply {
             Err(Failure::TicketExpired) if level >= LEVEL_25 => Self::TicketExpired,
             Err(Failure::TicketNotApplied | Failure::TicketExpired) => Self::TicketUnused,
             Err(Failure::TermEnded(term)) => Self::Void(term),
-            _ => match outcome.into() {
-                Relayed::Executed { answer, written } => Self::Executed { answer, written },
-                Relayed::Refused(why) => Self::Refused(why),
-                // `Returned` hands a call back unexecuted. `Reply` has no such variant.
-                Relayed::Returned(_) => Self::Refused(Refusal::Busy),
-            },
+            _ => Relayed::from(outcome).into(),
         }
     }
 

@@ -46,7 +46,7 @@ use crate::protocol::command::task::Task;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::hedge_delay::HedgeDelay;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::{LEVEL_28, LEVEL_29};
+use crate::protocol::model::level::{LEVEL_28, LEVEL_29, LEVEL_31};
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::{doubt, slack};
@@ -615,10 +615,15 @@ impl<T> Route<T> {
                     self.replicas.iter().all(|it| pending.refused_by.contains(it))
                 };
                 if has_no_replica_left {
+                    if !needs_space {
+                        let may_repeat = !pending.is_in_doubt && self.level >= LEVEL_31;
+                        let calls = Arc::make_mut(&mut pending.calls);
+                        calls.iter_mut().for_each(|call| mark_urgent_once(call, may_repeat));
+                    }
                     // Normally only the writes that need space fail, and the other calls, such as deletes, are sent
-                    // again. But all writes fail, and only the reads are sent again, in two cases: no call needs space,
-                    // so it was the deletes that were refused; or the batch is in doubt, so a delete could overtake an
-                    // earlier write.
+                    // again. But all writes fail in two cases: no call needs space, so it was the deletes that were
+                    // refused; or the batch is in doubt, so a delete could overtake an earlier write. Then only the
+                    // reads and the urgent deletes are sent again.
                     let should_resend: fn(&Call) -> bool = if needs_space && !pending.is_in_doubt {
                         |call| !Task::needs_disk_space(&call.operation)
                     } else {
@@ -709,7 +714,7 @@ impl<T> Route<T> {
                 .zip(&pending.requesters)
                 .filter(|(_, requester)| requester.is_some());
             (pending.is_in_doubt || pending.target.is_some_and(|(to, _)| to != self.me))
-                && unanswered_calls.any(|(call, _)| call.kind == CallKind::Write)
+                && unanswered_calls.any(|(call, _)| call.kind.is_write())
                 && self.transfers.is_overdue(
                     deadline + slow_link_allowance,
                     pending.progress_at,
@@ -925,6 +930,17 @@ impl<T> Route<T> {
 
 fn first_ticket(calls: &[Call]) -> Option<Ticket> {
     calls.iter().find_map(|it| it.ticket.as_deref().copied())
+}
+
+/// Handles a call that every replica has declined: a delete of keys becomes urgent, and one that was urgent already
+/// becomes an ordinary write, which fails.
+fn mark_urgent_once(call: &mut Call, may_repeat: bool) {
+    let deletes_keys = || Task::decode(&call.operation).is_ok_and(|task| task.deletes_keys());
+    call.kind = match call.kind {
+        CallKind::Write if may_repeat && deletes_keys() => CallKind::UrgentDelete,
+        CallKind::UrgentDelete => CallKind::Write,
+        kind => kind,
+    };
 }
 
 /// Whether a call may be sent again although it may have been executed.

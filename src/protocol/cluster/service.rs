@@ -258,9 +258,8 @@ impl BatchExecutor {
         let moment = Moment { wall: cx.wall, dice: self.rng.u64(..) };
         // An unwritable node refuses all writes. One that is only short of disk space refuses those that add data.
         let shortage = || cx.shortage_reason.filter(|_| task.step.needs_disk_space());
-        if let Some(reason) =
-            cx.unwritable_reason.filter(|_| task.step.is_write()).or_else(shortage)
-        {
+        let needs_journal = task.step.is_write() && !(is_exempt(cx, call) && task.deletes_keys());
+        if let Some(reason) = cx.unwritable_reason.filter(|_| needs_journal).or_else(shortage) {
             return Some(Outcome::failed(Failure::Unwritable(reason.to_owned())));
         }
         self.last_token += 1;
@@ -323,13 +322,18 @@ impl BatchExecutor {
     }
 }
 
+/// Whether a replica with a full disk takes this call.
+fn is_exempt(cx: &ReplicaContext<'_>, call: &Call) -> bool {
+    call.kind == CallKind::UrgentDelete && cx.is_disk_full && cx.shard.is_local()
+}
+
 /// Declines a batch with writes that the node cannot store, so that another replica takes them.
 fn decline_if_unwritable(
     cx: &ReplicaContext<'_>,
     sender: NodeId,
     batch: &Batch,
 ) -> Option<Decline> {
-    let writes = || batch.calls.iter().filter(|it| it.kind == CallKind::Write);
+    let writes = || batch.calls.iter().filter(|it| it.kind.is_write() && !is_exempt(cx, it));
     let shortage =
         || cx.shortage_reason.filter(|_| writes().any(|it| Task::needs_disk_space(&it.operation)));
     let reason = cx.unwritable_reason.filter(|_| writes().next().is_some()).or_else(shortage)?;

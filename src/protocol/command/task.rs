@@ -155,6 +155,18 @@ impl<'a> Step<'a> {
         })
     }
 
+    /// Returns how many zeros the step may put before the bytes that it writes, as `SETRANGE` does.
+    pub(crate) fn padding_bytes_max(&self) -> usize {
+        let bytes = match self {
+            Self::Operation(Operation::Text(Text::SetRange { offset, .. })) => {
+                offset.unsigned_abs()
+            }
+            Self::Operation(Operation::Text(Text::SetBit { at, .. })) => at / 8,
+            _ => 0,
+        };
+        bytes.min(u64::from(u32::MAX / 2)) as usize
+    }
+
     pub(crate) fn has_script(&self) -> bool {
         self.any(|step| matches!(step, Self::Script(_)))
     }
@@ -367,6 +379,12 @@ impl<'a> Task<'a> {
             }
             _ => None,
         }
+    }
+
+    /// Whether the task is `DEL`, `UNLINK` or a flush.
+    pub(crate) fn deletes_keys(&self) -> bool {
+        matches!(self.step, Step::Operation(Operation::Keys(Keys::Delete(_))))
+            || self.flush_scope().is_some()
     }
 
     /// Returns the first key, for prefetching. Returns `None` unless the task is an operation in the default database.

@@ -20,6 +20,9 @@ use crate::protocol::wire::member::MEMBERS_MAX;
 /// The default limit. A tenth of the memory limit, or of the data that fits on the disk, is used instead if that is less.
 const LIMIT_BYTES_DEFAULT: usize = 64 << 20;
 
+/// A full disk lowers the limit no further than this, because giving up less would not help it.
+const DISK_LIMIT_BYTES_MIN: usize = 128 << 10;
+
 /// The estimated memory of an origin that waits for a fold. The origin appears in every version vector, including those
 /// that each member publishes for tombstone collection (`stability`) and for expiry (`expiry`).
 const ORIGIN_BYTES: usize = 4 << 10;
@@ -99,7 +102,9 @@ impl Backlog {
     pub(crate) fn limit(&self, state: &Replicated) -> usize {
         let tenth_of_memory =
             state.config().memory_bytes_max.map_or(usize::MAX, |limit| limit / 10);
-        let tenth_of_disk = state.disk_use().map_or(usize::MAX, |disk| disk.limit / 10);
+        let tenth_of_disk = state
+            .lasting_disk_limit()
+            .map_or(usize::MAX, |limit| (limit / 10).max(DISK_LIMIT_BYTES_MIN));
         self.configured_limit.unwrap_or(tenth_of_memory.min(tenth_of_disk).min(LIMIT_BYTES_DEFAULT))
     }
 

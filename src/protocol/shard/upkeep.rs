@@ -178,11 +178,10 @@ impl Shard {
                 self.retire(now, node, may_return, output);
             }
         }
-        // Give up the backlog of all retired members at once if memory or disk is full, or if the clocks were set back. In
+        // Give up the backlog of all retired members at once if memory is full, or if the clocks were set back. In
         // the latter case this node must lower its expiry watermark. Every member with a backlog would have to take part in
         // that, and a retired one is not there to do so.
-        let must_drop_all =
-            self.state.is_out_of_space() || self.expiry.watermarks_are_ahead(&self.state);
+        let must_drop_all = self.state.is_full() || self.expiry.watermarks_are_ahead(&self.state);
         for node in self.backlog.advance(&self.state, &self.roster, must_drop_all) {
             if let Some(member) = self.roster.member(node).filter(|_| has_majority).cloned() {
                 // Write the member's roster entry again, now without a backlog.

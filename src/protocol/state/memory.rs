@@ -2,7 +2,20 @@
 //!
 //! All replicas of a node share that limit, so the node tells each replica how much the others use.
 
+use std::time::Duration;
+
 use super::Replicated;
+use crate::protocol::model::cell::{CellWrite, Content};
+use crate::protocol::model::time::Time;
+
+/// A write up to this size is never refused for its size, but only for the state's.
+pub(crate) const SMALL_WRITE_BYTES: usize = 64 << 10;
+
+/// Until the log is truncated, a voter's state has a value up to this many times.
+pub(crate) const STRONG_COPIES: usize = 3;
+
+/// A disk's limit must have been lower for this long, and at most twice as long, before absent members lose by it.
+const LASTING_TIME: Duration = Duration::from_secs(10);
 
 /// The size of the strong-mode logs of the node's other data replicas. All of a node's logs must fit into one fraction
 /// of the memory limit, so each needs to know about the others.
@@ -20,13 +33,39 @@ pub(crate) struct DiskUse {
     pub(crate) bytes: usize,
     /// The size from which writes that add data are refused.
     pub(crate) limit: usize,
+    /// The most that one write may add, unless the disk is ample.
+    pub(crate) write_bytes_max: Option<usize>,
     /// How many replicas share the disk.
     pub(crate) replica_count: usize,
 }
 
+/// The greatest `DiskUse::limit` of the current period of `LASTING_TIME`, and of the one before it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RecentLimits {
+    current: usize,
+    previous: usize,
+    began_at: Time,
+}
+
+/// Returns the size of the values that a write adds, unless it is small.
+pub(crate) fn large_write_bytes(cells: &[CellWrite]) -> Option<usize> {
+    let values = cells.iter().filter(|cell| cell.content != Content::Tombstone);
+    Some(values.map(CellWrite::bytes).sum()).filter(|bytes| *bytes > SMALL_WRITE_BYTES)
+}
+
 impl Replicated {
     pub(crate) fn set_disk_use(&mut self, disk: DiskUse) {
+        let (now, limits) = (self.now(), &mut self.disk_limits);
+        if now.since(limits.began_at) >= LASTING_TIME {
+            *limits = RecentLimits { current: 0, previous: limits.current, began_at: now };
+        }
+        limits.current = limits.current.max(disk.limit);
         self.disk = Some(disk);
+    }
+
+    /// Returns the disk's limit without its brief dips. What a node gives up for space, it cannot get back.
+    pub(crate) fn lasting_disk_limit(&self) -> Option<usize> {
+        self.disk.map(|_| self.disk_limits.current.max(self.disk_limits.previous))
     }
 
     pub(crate) fn disk_use(&self) -> Option<DiskUse> {
@@ -45,7 +84,9 @@ impl Replicated {
     }
 
     fn uses_percent_of_disk(&self, percent: usize) -> bool {
-        self.disk.is_some_and(|disk| disk.bytes >= disk.limit / 100 * percent)
+        self.disk
+            .zip(self.lasting_disk_limit())
+            .is_some_and(|(disk, limit)| disk.bytes >= limit / 100 * percent)
     }
 
     /// Sets the node's limit, the bytes that its other replicas use, and whether eviction can still free memory. One

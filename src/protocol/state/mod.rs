@@ -30,7 +30,9 @@ pub(crate) use durable::LamportReservation;
 pub(crate) use injected_bug::InjectedBug;
 pub(crate) use origin::incarnation_after;
 
-pub(crate) use self::memory::{DiskUse, OtherLogs};
+pub(crate) use self::memory::{
+    DiskUse, OtherLogs, SMALL_WRITE_BYTES, STRONG_COPIES, large_write_bytes,
+};
 use crate::protocol::command::change::Change;
 use crate::protocol::command::operation::MergeRules;
 use crate::protocol::model::cell::{Key, Seen, Write};
@@ -84,6 +86,7 @@ pub(crate) struct Replicated {
     other_logs: OtherLogs,
     /// `None` without a data directory.
     disk: Option<DiskUse>,
+    disk_limits: memory::RecentLimits,
     /// Whether eviction can still free memory in any of the node's replicas.
     can_evict: bool,
     /// Whether a merge that changes a key emits a keyspace event.
@@ -152,6 +155,7 @@ impl Replicated {
             other_replicas_bytes: 0,
             other_logs: OtherLogs::default(),
             disk: None,
+            disk_limits: memory::RecentLimits::default(),
             can_evict: false,
             emits_changes: false,
             last_change: None,

@@ -13,7 +13,8 @@
 //! - A forwarded call may be sent more than once, so the log may contain several copies of it. They have the same
 //!   ticket, and only the first is executed.
 //!
-//! A call that was executed is still discarded if it sets a TTL from a start that may be too early (`Header::capped_by`).
+//! A call that was executed is still discarded if it sets a TTL from a start that may be too early (`Limits::capped_by`),
+//! or if it writes more than the proposer's disk has room for.
 
 use super::RestoreBatch;
 use crate::protocol::command::flush;
@@ -21,9 +22,9 @@ use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
 use crate::protocol::lifecycle::restore::Restored;
 use crate::protocol::model::cell::{CellWrite, Content, Write};
 use crate::protocol::model::role::{self, Role};
-use crate::protocol::model::skew::Skew;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::state::large_write_bytes;
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::late::LateBatch;
 use crate::protocol::strong::log::{DecodedCall, Log};
@@ -32,7 +33,7 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
-use crate::protocol::wire::ledger::{Call, CallRef, Header, Rewind};
+use crate::protocol::wire::ledger::{Call, CallRef, Header, Limits, Rewind};
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::outcome::{Failure, Outcome, Written};
 use crate::protocol::wire::ticket::Ticket;
@@ -46,8 +47,8 @@ pub(crate) struct Applier<'a> {
     pub(crate) requests: &'a mut Requests,
     pub(crate) now: Time,
     pub(crate) output: &'a mut Output,
-    /// The admitted entry's `Header::capped_by`.
-    pub(crate) ttl_start_capped_by: Option<Box<Skew>>,
+    /// The admitted entry's limits, less what its calls have written so far.
+    pub(crate) limits: Limits,
 }
 
 impl Applier<'_> {
@@ -66,7 +67,7 @@ impl Applier<'_> {
         if ledger.epoch != epoch || ledger.mode() != Mode::Strong {
             return None;
         }
-        let Some(Header { proposer, cutoffs, ttl_start, capped_by }) = header else {
+        let Some(Header { proposer, cutoffs, ttl_start, limits }) = header else {
             // Headers exist from wire level 28. A start of 0 makes the TTLs count from the log's time.
             return Some(WallTime(0));
         };
@@ -76,7 +77,7 @@ impl Applier<'_> {
         for cutoff in cutoffs {
             self.raise_cutoff_or_void(cutoff);
         }
-        self.ttl_start_capped_by = capped_by;
+        self.limits = limits.map(|it| *it).unwrap_or_default();
         Some(ttl_start)
     }
 
@@ -270,9 +271,18 @@ impl Applier<'_> {
                 );
                 let (outcome, cells) = self.log.execute(self.writer.state, task, origin, moment);
                 let sets_ttl = task.step.uses_ttl_start() && cells.iter().any(is_deadline);
-                if let Some(skew) = self.ttl_start_capped_by.as_ref().filter(|_| sets_ttl) {
+                if let Some(skew) = self.limits.capped_by.as_ref().filter(|_| sets_ttl) {
                     let clocks = skew.describe(|node| self.writer.roster.label(node));
                     return (Outcome::failed(Failure::ClockSkew(clocks)), None);
+                }
+                if let Some(bytes_left) = &mut self.limits.write_bytes_max
+                    && let Some(bytes) = large_write_bytes(&cells)
+                    && task.step.needs_disk_space()
+                {
+                    let Some(rest) = bytes_left.checked_sub(bytes as u64) else {
+                        return (Outcome::failed(Failure::too_large_for_disk(bytes)), None);
+                    };
+                    *bytes_left = rest;
                 }
                 // A proposer that was paused chooses a TTL start that is too early, so the TTL is too short. Before the
                 // reply, `requests::leases` detects that by comparing the start returned here with the voters' clocks.

@@ -305,7 +305,7 @@ impl InputHandler<'_> {
             requests: self.requests,
             now: self.now,
             output: self.output,
-            ttl_start_capped_by: None,
+            limits: Default::default(),
         }
     }
 

@@ -73,6 +73,7 @@ mod proposing;
 mod queue;
 mod reads;
 mod replies;
+mod room;
 mod staging;
 mod terms;
 #[cfg(test)]

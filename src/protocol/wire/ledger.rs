@@ -353,10 +353,19 @@ pub(crate) struct Header {
     pub(crate) cutoffs: Vec<Author>,
     /// Relative TTLs count from this time, or from the log's if that is later.
     pub(crate) ttl_start: WallTime,
-    /// Set if `ttl_start` was capped because these clocks disagree, and so may be too early. A call that would set a
-    /// TTL from it is discarded. From wire level 31.
+    /// From wire level 31.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) capped_by: Option<Box<Skew>>,
+    pub(crate) limits: Option<Box<Limits>>,
+}
+
+/// What only an entry's proposer knows, and for which every voter discards some of the entry's calls.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Limits {
+    /// Set if `Header::ttl_start` was capped because these clocks disagree, and so may be too early. A call that would set
+    /// a TTL from it is discarded.
+    pub(crate) capped_by: Option<Skew>,
+    /// Set if the proposer's disk is small. The entry's large writes may add this many bytes in all.
+    pub(crate) write_bytes_max: Option<u64>,
 }
 
 impl Ledger {

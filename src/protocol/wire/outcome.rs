@@ -136,6 +136,16 @@ pub(crate) enum Failure {
     Text(String),
 }
 
+impl Failure {
+    /// Returns the failure of a write that would leave no room for a snapshot.
+    pub(crate) fn too_large_for_disk(bytes: usize) -> Self {
+        Self::Unwritable(format!(
+            "no space for a write of {bytes} bytes, but smaller ones and deletes work; to make room, delete keys or give \
+             the data directory more space"
+        ))
+    }
+}
+
 /// Why a request was rejected, or has an unknown outcome. Unlike a `Failure`, it can be sent to another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {

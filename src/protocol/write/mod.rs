@@ -20,8 +20,8 @@ use crate::protocol::lifecycle::stability::Collection;
 use crate::protocol::model::cell::{Cells, Content, Write};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
-use crate::protocol::state::Replicated;
 use crate::protocol::state::waiters::Waiters;
+use crate::protocol::state::{Replicated, large_write_bytes};
 use crate::protocol::store::claim::ExpiryWatermarks;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
@@ -64,6 +64,8 @@ impl WritePath<'_> {
         };
         let written = if task.step.may_grow() {
             self.write_if_room(now, cells, output)
+        } else if task.step.needs_disk_space() {
+            self.write_if_it_fits(now, cells, output)
         } else if cells.len() > flush::AT_ONCE_MAX && task.flush_scope().is_some() {
             // One write has a size limit, and a flush has none. So a large flush becomes several writes, which readers
             // see as one. If a later write fails, the client learns that the flush was interrupted.
@@ -106,10 +108,21 @@ impl WritePath<'_> {
         output.append.awaited |= matches!(written, Ok(Some(_))) && self.state.has_journal();
     }
 
-    /// Like [`Self::write`], but at the memory limit it accepts only deletes.
+    /// Like [`Self::write_if_it_fits`], but at the memory limit it accepts only deletes.
     fn write_if_room(&mut self, now: Time, cells: Cells, output: &mut Output) -> WriteResult {
         if self.state.is_full() && cells.iter().any(|cell| cell.content != Content::Tombstone) {
             return Err(Failure::OutOfMemory);
+        }
+        self.write_if_it_fits(now, cells, output)
+    }
+
+    /// Like [`Self::write`], but refuses cells that are too large for the disk.
+    #[inline]
+    fn write_if_it_fits(&mut self, now: Time, cells: Cells, output: &mut Output) -> WriteResult {
+        if let Some(bytes_max) = self.state.disk_use().and_then(|disk| disk.write_bytes_max)
+            && let Some(bytes) = large_write_bytes(&cells).filter(|bytes| *bytes > bytes_max)
+        {
+            return Err(Failure::too_large_for_disk(bytes));
         }
         self.write(now, cells, output)
     }

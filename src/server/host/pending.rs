@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 use std::time::Instant;
@@ -28,6 +28,9 @@ const HANDLER_SHIFT: u32 = 48;
 pub(crate) struct Pending {
     mailboxes: Mailboxes<Outcome>,
     handlers: RwLock<Vec<HandlerEntry>>,
+    /// What some of the tasks take of a small disk, and the sum of that.
+    weights: Mutex<BTreeMap<Token, i64>>,
+    bytes: AtomicI64,
 }
 
 /// One entry in the list of handlers. It outlives its `Answers`, so that the next handler at this index continues the
@@ -82,8 +85,30 @@ impl Pending {
         self.mailboxes.open(1)
     }
 
+    /// Counts a task with `bytes` until its outcome is delivered, or until `uncount`.
+    pub(crate) fn count(&self, token: Token, bytes: i64) {
+        self.bytes.fetch_add(bytes, Ordering::SeqCst);
+        self.weights.lock().insert(token, bytes);
+    }
+
+    #[inline]
+    pub(crate) fn uncount(&self, token: Token) {
+        if self.bytes() > 0
+            && let Some(bytes) = self.weights.lock().remove(&token)
+        {
+            self.bytes.fetch_sub(bytes, Ordering::SeqCst);
+        }
+    }
+
+    /// Returns the sum of the counted tasks.
+    #[inline]
+    pub(crate) fn bytes(&self) -> i64 {
+        self.bytes.load(Ordering::SeqCst)
+    }
+
     /// Delivers an outcome to its token's mailbox or callback. Drops it if that is gone.
     pub(crate) fn deliver(&self, token: Token, outcome: Outcome) {
+        self.uncount(token);
         let Some(index) = (token.0 >> HANDLER_SHIFT).checked_sub(1) else {
             return self.mailboxes.send(token, outcome);
         };

@@ -12,8 +12,9 @@
 //! # When the journal is unwritable
 //! While the state is too large for the disk, only writes that add data are refused (`space`). On a full disk, after
 //! a failed write or sync, and while one hangs, all clients' writes are refused with the reason, before they are
-//! applied. Reads and gossip continue in memory. When a snapshot fits again, the node writes one and then accepts
-//! writes. A failed sync is never retried, so that refusal lasts until a restart.
+//! applied. A full disk still allows deletes of keys (`full`). Reads and gossip continue in memory. When a snapshot fits
+//! again, the node writes one and then accepts writes. A failed sync is never retried, so that refusal lasts until a
+//! restart.
 //!
 //! # Snapshots
 //! A snapshot is due when the journal has grown, since the last one, by more than the size of the data (half that on an
@@ -29,7 +30,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -54,12 +55,14 @@ use crate::storage::{
 };
 
 pub(crate) mod compact;
+pub(super) mod full;
 mod lag;
 pub(crate) mod layout;
 pub(crate) mod open;
 mod replay;
 mod space;
 mod tag;
+pub(super) mod under_way;
 pub(crate) mod unsynced;
 
 pub(crate) use open::recover_node;
@@ -101,6 +104,10 @@ pub(crate) struct Durable {
     recovered_estimates: Mutex<BTreeMap<ShardId, Estimate>>,
     /// The length of `replicas`, for reading without a lock.
     replica_count: AtomicUsize,
+    /// This node and its linked peers, all of whose clients may write. It is kept up to date only on a small disk.
+    writer_count: AtomicUsize,
+    /// The sum of the replicas' `Unconfirmed` bytes.
+    unconfirmed_bytes: AtomicI64,
     /// Why the last snapshot failed, if it did.
     snapshot_error: Mutex<Option<String>>,
     /// The replacement for a lost identity, until it is saved.
@@ -232,9 +239,9 @@ impl Durable {
         }
     }
 
-    /// Returns why the journal takes no writes of clients, if it does not. `has_peers` says whether keys can be
-    /// deleted elsewhere.
-    fn refusal(&self, has_peers: impl FnOnce() -> bool) -> Option<String> {
+    /// Returns why the journal takes no writes of clients, if it does not. `deletes` returns the advice to delete
+    /// keys, if that is possible.
+    fn refusal(&self, deletes: impl FnOnce() -> Option<&'static str>) -> Option<String> {
         match self.journal.state() {
             State::Open | State::CatchingUp if self.is_stalled() => Some(format!(
                 "the disk of {} has not finished a write for {} s; check the disk",
@@ -244,7 +251,7 @@ impl Durable {
             State::Open => None,
             State::Full { reason } => Some(format!(
                 "no space in the data directory: {} ({reason})",
-                self.space_advice(has_peers().then_some("delete keys at a peer that has space"))
+                self.space_advice(deletes())
             )),
             // The journal lacks records, because it has discarded some or has salvaged a damaged file. It resumes once
             // a snapshot has been written.
@@ -313,8 +320,16 @@ impl Replica {
         handle
     }
 
-    /// Returns which of the clients' writes must wait, because the disk's queue is long or a snapshot has to make room.
-    pub(crate) fn disk_pressure(&self) -> Pressure {
+    /// Returns which of the clients' writes must wait: for the disk, for a probe of it, or for the writes under way.
+    pub(crate) fn client_pressure(&self) -> Pressure {
+        let awaits_probe =
+            self.durable.as_ref().is_some_and(|it| it.journal.space().awaits_probe());
+        let must_wait = awaits_probe || self.is_share_used();
+        self.disk_pressure().max(if must_wait { Pressure::Growth } else { Pressure::None })
+    }
+
+    /// Returns which writes must wait, because the disk's queue is long or a snapshot has to make room.
+    fn disk_pressure(&self) -> Pressure {
         let of_queue = if self.is_queue_over(1) { Pressure::Growth } else { Pressure::None };
         of_queue.max(self.space_pressure())
     }
@@ -355,13 +370,13 @@ impl Replica {
 
     /// Waits until writes that add data may go on, or the journal has stopped.
     pub(crate) async fn wait_for_disk(&self) {
-        self.wait_while(Pressure::Growth).await;
+        self.wait_while(Self::disk_pressure, Pressure::Growth).await;
     }
 
-    /// Waits while the disk's pressure is at least this high.
-    pub(crate) async fn wait_while(&self, pressure: Pressure) {
-        while self.disk_pressure() >= pressure {
-            if self.space_pressure() >= pressure {
+    /// Waits while the result of `measure` is at least `pressure`.
+    pub(crate) async fn wait_while(&self, measure: fn(&Self) -> Pressure, pressure: Pressure) {
+        while measure(self) >= pressure {
+            if self.space_pressure() >= pressure || !self.is_queue_over(1) {
                 Timer::after(SNAPSHOT_POLL_INTERVAL).await;
             } else if self.sync_and_wait().await.is_err() {
                 return;
@@ -372,7 +387,11 @@ impl Replica {
     /// Returns why no write of a client succeeds, if none does.
     pub(crate) fn write_refusal(&self) -> Option<String> {
         let has_peers = || self.host.net.get().is_some_and(|net| !net.peers().is_empty());
-        self.host.stopping.refusal().or_else(|| self.durable.as_ref()?.refusal(has_peers))
+        let deletes = || match self.is_local() {
+            true => Some("delete keys"),
+            false => has_peers().then_some("delete keys at a peer that has space"),
+        };
+        self.host.stopping.refusal().or_else(|| self.durable.as_ref()?.refusal(deletes))
     }
 }
 

@@ -153,6 +153,10 @@ impl<'a> ShardGuard<'a> {
         self.guarded.shard.store().keys_shown(now)
     }
 
+    pub(super) fn replica(&self) -> &'a Replica {
+        self.replica
+    }
+
     /// Returns the shard.
     pub fn shard(&self) -> &Shard {
         &self.guarded.shard
@@ -208,6 +212,9 @@ impl<'a> ShardGuard<'a> {
             return Some(Outcome::failed(Failure::Unwritable(why)));
         }
         let outcome = self.change(|shard, now, output| shard.submit(now, submission, output));
+        if is_write {
+            self.count_on_small_disk();
+        }
         // Some writes are sampled, to measure how long they take to reach all members.
         match &outcome {
             Some(Outcome { answer: Err(_), .. }) if is_write => {
@@ -228,8 +235,17 @@ impl<'a> ShardGuard<'a> {
             return None;
         }
         let outcome = self.change(|shard, now, output| shard.set(now, key, value, output))?;
+        self.count_on_small_disk();
         self.sample_write(outcome.written.last().map(|it| it.dot));
         Some(outcome)
+    }
+
+    /// Updates the node's size at once, because the rest of a batch could overfill a small disk before the flush.
+    #[inline]
+    fn count_on_small_disk(&mut self) {
+        if self.shard().state().disk_use().is_some_and(|it| it.write_bytes_max.is_some()) {
+            self.replica.publish_snapshot_size(&mut self.guarded);
+        }
     }
 
     /// Starts to measure how long a client's write takes to reach all members, if a sample is due.

@@ -73,6 +73,7 @@ pub(crate) struct Replica {
     pub(crate) durable: Option<Arc<Durable>>,
     /// The work, such as replies to clients, that waits until this replica's records are durable.
     unsynced: Unsynced,
+    unconfirmed: durable::under_way::Unconfirmed,
     pub(crate) host: Arc<Host>,
     /// Delivers the shard's later replies to their callers. It is for requests other than tasks, such as an operator's.
     replies: Mailboxes<Reply>,
@@ -155,6 +156,7 @@ impl Replica {
             reader: guarded.shard.reader(),
             durable,
             unsynced: Unsynced::default(),
+            unconfirmed: Default::default(),
             replies: Mailboxes::default(),
             is_data_shard,
             message_received: Signal::new(),

@@ -7,6 +7,7 @@
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 
+use super::durable::full::not_durable;
 use super::{Guarded, Replica};
 use crate::protocol::cluster::agent::Draft;
 use crate::protocol::cluster::message::{Message, Outgoing};
@@ -14,6 +15,7 @@ use crate::protocol::cluster::replica::{Event, ReplicaAgent, ReplicaContext, Rep
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
+use crate::protocol::wire::outcome::Refusal;
 use crate::server::host::wall;
 use crate::storage::Position;
 
@@ -130,12 +132,22 @@ impl Replica {
                 continue;
             };
             let outbox = data_shard.outbox.clone();
-            self.once_durable(position, move |replica, is_durable| {
-                let message = if is_durable { Some(message) } else { message.after_failed_sync() };
+            let awaits_snapshot = self.is_disk_full() && matches!(message, Message::Replies { .. });
+            let send = move |replica: &Self, is_durable| {
+                let message = match message {
+                    message if is_durable => Some(message),
+                    message if awaits_snapshot => message.after_failed_sync(not_durable()),
+                    message => message.after_failed_sync(Refusal::Unknown.into()),
+                };
                 if let Some((outbox, message)) = outbox.upgrade().zip(message) {
                     outbox.send(to, replica.id, message);
                 }
-            });
+            };
+            if awaits_snapshot {
+                self.after_next_snapshot(send);
+            } else {
+                self.once_durable(position, send);
+            }
         }
     }
 
@@ -151,7 +163,7 @@ impl Replica {
         let Guarded { shard, output, data_shard, .. } = guarded;
         let agent = &mut data_shard.as_mut()?.agent;
         // The reasons, if any, why all writes are refused, and why writes that add data are refused.
-        let (refusal, shortage) = (self.unwritable_reason(), self.shortage_refusal());
+        let (refusal, shortage) = (self.unwritable_reason(), self.routed_refusal());
         let is_stopping = refusal.is_some() && !self.host.is_serving();
         Some(run(
             agent,
@@ -162,6 +174,7 @@ impl Replica {
                 wall: wall(),
                 unwritable_reason: refusal.as_deref(),
                 is_stopping,
+                is_disk_full: refusal.is_some() && self.is_disk_full(),
                 shortage_reason: shortage.as_deref(),
             },
         ))

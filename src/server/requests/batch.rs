@@ -19,7 +19,7 @@ use super::{Client, Requests};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::outbound::Outbound;
 use crate::protocol::cluster::split::{self, Split};
-use crate::protocol::command::operation::{Keys, Mode, Moment, Operation};
+use crate::protocol::command::operation::{Keys, Moment, Operation};
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::id::ShardId;
 use crate::protocol::model::time::WallTime;
@@ -27,7 +27,7 @@ use crate::protocol::order::{self, Access, ExecutionSite, Path};
 use crate::protocol::store::prefetch::{PrefetchHint, prefetch};
 use crate::protocol::store::{Limit, Reader};
 use crate::protocol::strong::event::Submission;
-use crate::protocol::wire::outcome::{Failure, Outcome, Token};
+use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::host::wall;
 use crate::server::replica::guard::ShardGuard;
 use crate::storage::{Position, Pressure};
@@ -131,10 +131,14 @@ impl<'a> Batch<'a> {
         );
     }
 
-    /// Returns which writes should wait for the disk. The journal is asked once per batch.
+    /// Returns which writes should wait for the disk. The journal is asked once per batch, unless the disk is small.
     #[inline]
     pub(crate) fn disk_pressure(&mut self) -> Pressure {
-        *self.disk_pressure.get_or_insert_with(|| self.requests.home.disk_pressure())
+        self.disk_pressure.unwrap_or_else(|| {
+            let (home, pressure) = (&self.requests.home, self.requests.home.client_pressure());
+            self.disk_pressure = (!home.is_disk_small()).then_some(pressure);
+            pressure
+        })
     }
 
     /// Submits a task. `new_token` is called only if the outcome may come later.
@@ -145,14 +149,33 @@ impl<'a> Batch<'a> {
         task: &Task<'_>,
         new_token: impl FnOnce() -> Token,
     ) -> Result<Submitted, Busy> {
-        let size = || {
-            task.step
-                .needs_disk_space()
-                .then(|| (task.encode(false).len(), self.requests.router.mode()))
+        let Requests { home, router, .. } = self.requests;
+        let bytes = match home.weigh(task, || router.mode()) {
+            Ok(bytes) => bytes,
+            Err(failure) => return Ok(Submitted::Done(Outcome::failed(failure))),
         };
-        if let Some(why) = self.requests.home.size_refusal(size) {
-            return Ok(Submitted::Done(Outcome::failed(Failure::Unwritable(why))));
+        let mut counted = None;
+        let submitted = self.dispatch(client, task, || {
+            let token = new_token();
+            if bytes > 0 {
+                home.host.pending.count(*counted.insert(token), bytes);
+            }
+            token
+        });
+        if let Some(token) = counted.filter(|_| !matches!(submitted, Ok(Submitted::Later(_)))) {
+            home.host.pending.uncount(token);
         }
+        submitted
+    }
+
+    /// Sends a task on its path.
+    #[inline]
+    fn dispatch(
+        &mut self,
+        client: Client,
+        task: &Task<'_>,
+        new_token: impl FnOnce() -> Token,
+    ) -> Result<Submitted, Busy> {
         let Some(layout) = self.replicas.partition.map(|it| it.layout) else {
             let home = self.replicas.home();
             return match path_of(home, client, task) {
@@ -261,6 +284,12 @@ impl<'a> Batch<'a> {
         self.possible_writes += 1;
         let is_new_client = std::mem::replace(&mut self.last_client_id, client.id) != client.id;
         let (guard, moment) = self.lock_with_moment(local)?;
+        // In a partitioned cluster, the route first tries the other replicas.
+        if guard.must_delete_in_memory(task) && !local.replica.is_data_shard {
+            let token = new_token();
+            guard.delete_in_memory(Submission::new(token, task, moment));
+            return Ok(Submitted::Later(token));
+        }
         // A task is queued, and gets its outcome later, if the replica does not serve in eventual mode (`is_direct`) or
         // if the task parks a blocked client (`Step::Wait`). The mode cannot change while the shard is locked.
         let is_queued = !guard.is_direct() || matches!(task.step, Step::Wait(_));
@@ -285,9 +314,7 @@ impl<'a> Batch<'a> {
         key: &[u8],
         value: &[u8],
     ) -> Result<Option<Outcome>, Busy> {
-        let is_too_large =
-            self.requests.home.size_refusal(|| Some((value.len(), Mode::Eventual))).is_some();
-        if is_too_large || !self.lock_for_direct_write(local)? {
+        if !self.lock_for_direct_write(local)? {
             return Ok(None);
         }
         self.possible_writes += 1;

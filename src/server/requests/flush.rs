@@ -56,8 +56,10 @@ impl SlicedFlush<'_> {
         for database in non_empty {
             let mut cursor = Some(0);
             while let Some(from) = cursor {
-                // If the mode was switched to strong meanwhile, one log entry deletes the rest.
-                if self.requests.router.mode() == Mode::Strong {
+                // If the mode was switched to strong meanwhile, one log entry deletes the rest. So does one task on a full
+                // disk, where a slice may free too little to become durable.
+                if self.requests.router.mode() == Mode::Strong || self.requests.home.is_disk_full()
+                {
                     let rest = Step::Flush { is_all: which == Flush::All };
                     return self.submit(&task_in(database, rest)).await.map(drop);
                 }

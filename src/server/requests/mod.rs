@@ -81,7 +81,8 @@ impl Requests {
     pub(crate) async fn submit_all(&self, tasks: &[(Client, &Task<'_>)]) -> Vec<Outcome> {
         if tasks.iter().any(|(_, task)| task.step.is_write()) {
             let adds_data = tasks.iter().any(|(_, task)| task.step.needs_disk_space());
-            self.home.wait_while(if adds_data { Pressure::Growth } else { Pressure::All }).await;
+            let pressure = if adds_data { Pressure::Growth } else { Pressure::All };
+            self.home.wait_while(Replica::client_pressure, pressure).await;
         }
         let (submitted, journal_position) = {
             let replicas = OwnReplicas::new(self);

@@ -22,15 +22,19 @@ impl InputHandler<'_> {
         requester: Requester,
         call: Call,
     ) {
-        // Each of the next three functions either deals with the call, or gives it back. A call that passes all of them
+        // Each of the next four functions either deals with the call, or gives it back. A call that passes all of them
         // runs locally.
         // - `resolve_expired_ticket` deals with a forwarded write whose strong epoch has just ended.
+        // - `check_room` hands a forwarded write back if a small disk cannot take it now.
         // - `admit` turns the call away if it exceeds a limit, or if this node must hand it back to the peer that sent
         //   it.
         // - `enqueue` queues or refuses the call, unless the service state lets it run locally.
         let Some(call) =
             self.with_requests(|requests, cx| requests.resolve_expired_ticket(cx, requester, call))
         else {
+            return;
+        };
+        let Some(call) = self.requests.check_room(self.state, self.now, requester, call) else {
             return;
         };
         let Some(call) = self.requests.admit(self.now, requester, call) else { return };

@@ -26,7 +26,7 @@ use crate::protocol::state::InjectedBug;
 use crate::protocol::strong::group::Refused;
 use crate::protocol::transfer::Outline;
 use crate::protocol::wire::cutoff::Author;
-use crate::protocol::wire::ledger::{Call, CallRef, Entry, Header};
+use crate::protocol::wire::ledger::{Call, CallRef, Entry, Header, Limits};
 use crate::protocol::wire::outcome::{Outcome, Refusal};
 
 /// The most small entries that a voter may have undecided, unless the log is pipelined (`Log::pipeline_depth`). Further
@@ -56,7 +56,7 @@ pub(super) struct ProposedEntry {
     /// The library has reported that the entry was decided in this slot or an earlier one. Applying the entry removes
     /// this record, so if the record outlives that slot, this voter has skipped the entry.
     decided_by_slot: Option<u64>,
-    bytes: usize,
+    pub(super) bytes: usize,
     size_class: SizeClass,
     pub(super) requesters: Vec<Requester>,
     /// The time from which the entry's relative TTLs count, if the voters' clocks must confirm it before the clients
@@ -332,8 +332,13 @@ impl Requests {
                 .may_have_queued_ttls
                 .then(|| cx.log.time.ttl_start(cx.state, cx.peers, cx.hard_state));
             let (ttl_start, skew) = ttl_start.flatten().unwrap_or_default();
-            let capped_by = skew.filter(|_| cx.state.level().get() >= LEVEL_31).map(Box::new);
-            Header { proposer, cutoffs, ttl_start, capped_by }
+            // All voters may propose at the same time, so each gets a part of the room.
+            let room = cx.state.disk_use().and_then(|disk| disk.write_bytes_max);
+            let voter_count = cx.hard_state.ledger.voter_set.len().max(1);
+            let write_bytes_max = room.map(|bytes| (bytes / voter_count) as u64);
+            let limits = Some(Limits { capped_by: skew, write_bytes_max })
+                .filter(|it| *it != Limits::default() && cx.state.level().get() >= LEVEL_31);
+            Header { proposer, cutoffs, ttl_start, limits: limits.map(Box::new) }
         });
         // From wire level 29, the replies wait until the voters' clocks confirm that `ttl_start` is not too early
         // (`leases`).

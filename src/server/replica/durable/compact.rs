@@ -6,7 +6,7 @@
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
 
@@ -93,7 +93,7 @@ pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
         }
         was_early = is_early;
         // Writers may be waiting for the next snapshot, so check again at once.
-        is_early = journal.plan_snapshot(is_long) && try_snapshot(&weak).await || {
+        is_early = journal.plan_snapshot(is_long, Instant::now()) && try_snapshot(&weak).await || {
             let on_new_segment = async {
                 journal.segment_begun().await;
                 true

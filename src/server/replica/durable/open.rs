@@ -121,6 +121,8 @@ pub(crate) fn recover_node(
     let took = started.elapsed();
     let durable = Durable {
         recovered_estimates: Mutex::new(recovered_estimates),
+        writer_count: 1.into(),
+        unconfirmed_bytes: 0.into(),
         replica_count: AtomicUsize::new(0),
         journal,
         durability: storage.durability,

@@ -7,10 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::Durable;
 use crate::protocol::command::operation::Mode;
-use crate::protocol::command::task::Step;
+use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::id::ShardId;
 use crate::protocol::shard::Shard;
-use crate::protocol::state::DiskUse;
+use crate::protocol::state::{DiskUse, SMALL_WRITE_BYTES, STRONG_COPIES};
+use crate::protocol::wire::outcome::Failure;
 use crate::server::replica::{Guarded, Replica};
 use crate::storage::Estimate;
 
@@ -23,11 +24,8 @@ const TOMBSTONE_BYTES_EXTRA: usize = 14;
 /// The record of a delete, for a key with a name of up to about 50 bytes.
 const DELETE_RECORD_BYTES: usize = 96;
 
-/// Until the log is truncated, a voter's state has a value up to this many times.
-const STRONG_COPIES: i64 = 3;
-
-/// A write up to this size is never refused for its size, but only for the state's.
-const SMALL_WRITE_BYTES: i64 = 64 << 10;
+/// In strong mode, this many nodes at most are assumed to propose their largest write at the same time.
+const STRONG_WRITERS_MAX: usize = 5;
 
 /// With more room than this, no write is measured.
 const AMPLE_BYTES: i64 = 512 << 20;
@@ -43,6 +41,7 @@ pub(super) fn estimate(shard: &Shard) -> Estimate {
     let overhead = CELL_BYTES_EXTRA * store.cells() + TOMBSTONE_BYTES_EXTRA * store.tombstones();
     let live_cells = store.cells() - store.tombstones();
     Estimate {
+        log: shard.log_bytes() as i64,
         flush: (DELETE_RECORD_BYTES * live_cells) as i64,
         snapshot: (store.bytes() + overhead + shard.orphan_bytes() + shard.log_bytes()) as i64,
         tombstones: (TOMBSTONE_BYTES_EXTRA * live_cells) as i64,
@@ -60,6 +59,12 @@ impl Durable {
     #[inline]
     pub(crate) fn is_short_of_space(&self) -> bool {
         self.journal.space().is_short()
+    }
+
+    /// Returns the most that one write may add, unless the disk is ample.
+    #[inline]
+    fn write_bytes_max(&self) -> Option<i64> {
+        Some(self.journal.space().budget().write_bytes_max()).filter(|it| *it < AMPLE_BYTES)
     }
 
     /// Returns what ends a lack of space. `deletes` is the advice to delete keys, if that is possible.
@@ -108,24 +113,43 @@ impl Replica {
         Some(self.durable.as_ref().filter(|it| it.is_short_of_space())?.shortage_text())
     }
 
-    /// Returns the reason why a single write is too large for the disk, if it is. `size` returns its bytes, if it adds
-    /// data, and the mode.
+    /// Like `shortage_refusal`, but also while the lack of space may pass. A routed write cannot wait for that.
     #[inline]
-    pub(crate) fn size_refusal(
+    pub(crate) fn routed_refusal(&self) -> Option<String> {
+        Some(self.durable.as_ref().filter(|it| it.journal.space().is_lacking())?.shortage_text())
+    }
+
+    /// Whether the disk has so little room that each write is measured.
+    #[inline]
+    pub(crate) fn is_disk_small(&self) -> bool {
+        self.durable.as_ref().is_some_and(|it| it.write_bytes_max().is_some())
+    }
+
+    /// Returns what a task takes of a small disk until it has an outcome.
+    ///
+    /// # Errors
+    /// In strong mode, if the disk could not take such a request from each node at once. Once a request is in the log,
+    /// it is too late to refuse it, and voters with full disks cannot delete.
+    #[inline]
+    pub(crate) fn weigh(
         &self,
-        size: impl FnOnce() -> Option<(usize, Mode)>,
-    ) -> Option<String> {
-        let durable = self.durable.as_deref()?;
-        let room = Some(durable.journal.space().budget().write_bytes_max());
-        let (room, (bytes, mode)) = (room.filter(|it| *it < AMPLE_BYTES)?, size()?);
-        let bytes_max = if mode == Mode::Strong { room / STRONG_COPIES } else { room };
-        (bytes as i64 > bytes_max.max(SMALL_WRITE_BYTES)).then(|| {
-            let directory = durable.journal.directory().path().display();
-            format!(
-                "no space for a write of {bytes} bytes, but smaller ones and deletes work; to make room, delete \
-                 keys or give {directory} more space"
-            )
-        })
+        task: &Task<'_>,
+        mode: impl FnOnce() -> Mode,
+    ) -> Result<i64, Failure> {
+        let Some(durable) = self.durable.as_deref() else { return Ok(0) };
+        let Some(room) = durable.write_bytes_max().filter(|_| task.step.needs_disk_space()) else {
+            return Ok(0);
+        };
+        let (request, padding) = (task.encode(false).len(), task.step.padding_bytes_max());
+        if mode() != Mode::Strong {
+            return Ok((request + padding) as i64);
+        }
+        let writers = durable.writer_count.load(Relaxed).min(STRONG_WRITERS_MAX) as i64;
+        let logged = (STRONG_COPIES * request) as i64;
+        if request > SMALL_WRITE_BYTES && logged * writers > room {
+            return Err(Failure::too_large_for_disk(request));
+        }
+        Ok(logged + padding as i64)
     }
 
     /// Returns the reason why a write that adds data would be refused now, if it would: all writes are refused, or disk
@@ -157,6 +181,15 @@ impl Replica {
         {
             guarded.estimate = new;
             space.update_estimate(|total| total.replace(old, new));
+            let growth = new.snapshot + new.tombstones - old.snapshot - old.tombstones;
+            let is_by_clients = guarded.output.append.awaited && guarded.shard.is_local();
+            if growth > 0 && is_by_clients && self.is_disk_small() {
+                self.count_unconfirmed(growth);
+            }
+        }
+        let write_bytes_max = durable.write_bytes_max().map(|it| it as usize);
+        if write_bytes_max.is_some() && !self.is_data_shard {
+            durable.writer_count.store(1 + guarded.shard.peers().count(), Relaxed);
         }
         // The control shard holds no keys, and must not retire members to make room for them.
         if self.published_usage.is_some() {
@@ -164,6 +197,7 @@ impl Replica {
             guarded.shard.set_disk_use(DiskUse {
                 bytes: budget.state_bytes() as usize,
                 limit: budget.usable_bytes() as usize,
+                write_bytes_max,
                 replica_count: durable.replica_count.load(Relaxed),
             });
         }
