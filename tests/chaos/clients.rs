@@ -264,7 +264,12 @@ fn write(
         Some(value) => line.ask(&["SET", &key, value])?,
         None => line.ask(&["DEL", &key])?,
     };
-    match reply {
+    // A full node deletes in memory only.
+    let is_unknown = |reply: &Reply| {
+        new.is_none()
+            && matches!(reply, Reply::Error(it) if it.starts_with("UNKNOWN the disk is full"))
+    };
+    match reply.filter(|it| !is_unknown(it)) {
         None => {
             story.maybe.push(new);
             ledger.unknown += 1;

@@ -123,9 +123,11 @@ fn all_nodes_are_overfilled(durability: &str, flags: &[&str], flush: &[&str]) {
         restart_all(&mut nodes);
         nodes.iter().for_each(await_full);
 
-        // One key frees too little for a snapshot, so its delete is not durable.
-        let why = nodes[1].ask(&["DEL", "key0"]).text();
-        assert!(why.starts_with("UNKNOWN") && why.contains("delete more"), "{why}");
+        // One key frees too little for a snapshot, so its delete is not durable, also when it is repeated.
+        for _ in 0..2 {
+            let why = nodes[1].ask(&["DEL", "key0"]).text();
+            assert!(why.starts_with("UNKNOWN") && why.contains("delete more"), "{why}");
+        }
         eventually("the delete to spread", || {
             (nodes[2].ask(&["EXISTS", "key0"]) == Reply::Integer(0)).then_some(())
         });

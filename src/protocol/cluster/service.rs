@@ -258,7 +258,10 @@ impl BatchExecutor {
         let moment = Moment { wall: cx.wall, dice: self.rng.u64(..) };
         // An unwritable node refuses all writes. One that is only short of disk space refuses those that add data.
         let shortage = || cx.shortage_reason.filter(|_| task.step.needs_disk_space());
-        let needs_journal = task.step.is_write() && !(is_exempt(cx, call) && task.deletes_keys());
+        let is_urgent = is_exempt(cx, call) && task.deletes_keys();
+        // Even if it finds nothing, its reply waits: the earlier delete of its keys may not be durable.
+        cx.output.append.awaited |= is_urgent;
+        let needs_journal = task.step.is_write() && !is_urgent;
         if let Some(reason) = cx.unwritable_reason.filter(|_| needs_journal).or_else(shortage) {
             return Some(Outcome::failed(Failure::Unwritable(reason.to_owned())));
         }

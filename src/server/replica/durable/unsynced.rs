@@ -89,6 +89,8 @@ impl Replica {
                 journal.sync_now();
             }
             wait_for = (always_waits || is_lagging).then_some(last_position);
+        } else if append.awaited && journal.space().is_full() {
+            wait_for = Some(journal.appended());
         }
         append.reuse();
         wait_for
