@@ -40,6 +40,8 @@ struct Node<'a> {
     snapshot: Option<(SnapshotWriter, u32)>,
     /// The node's clock, which advances by `STEP_TIME` with each background step.
     now: Instant,
+    /// Like a real node, it waits for a second after a snapshot has failed.
+    retry_at: Instant,
 }
 
 fn encode(key: u32, (number, value): (u32, Option<u32>)) -> Vec<u8> {
@@ -86,6 +88,7 @@ impl<'a> Node<'a> {
             recovered_count: count,
             snapshot: None,
             now: Instant::now(),
+            retry_at: Instant::now(),
         };
         node.publish();
         node.journal.space().prepare();
@@ -145,13 +148,16 @@ impl<'a> Node<'a> {
         }
         match self.continue_snapshot() {
             Ok(()) | Err(StorageError::SnapshotOvertaken) => {}
-            Err(_) => self.journal.space().set_snapshot_blocked(true),
+            Err(_) => {
+                self.journal.space().set_snapshot_blocked(true);
+                self.retry_at = self.now + Duration::from_secs(1);
+            }
         }
     }
 
     fn continue_snapshot(&mut self) -> Result<(), StorageError> {
         let Some((mut writer, start)) = self.snapshot.take() else {
-            if self.journal.plan_snapshot(false, self.now) {
+            if self.now >= self.retry_at && self.journal.plan_snapshot(false, self.now) {
                 let mut writer = self.journal.begin_snapshot()?;
                 // This keeps the number of the last write, whose tombstone may have been collected.
                 writer.write(&encode(u32::MAX, (self.history.len() as u32, None)))?;

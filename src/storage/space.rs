@@ -117,7 +117,7 @@ impl Space {
             (false, true) => Pressure::All,
             (false, false) => self.expected().pressure(),
         };
-        match (self.is_lacking() && self.has_fitted(), self.is_full()) {
+        match (self.is_hindered() && self.has_fitted(), self.is_full()) {
             (true, true) => Pressure::All,
             (true, false) => for_snapshot.max(Pressure::Growth),
             (false, _) => for_snapshot,
@@ -145,6 +145,14 @@ impl Space {
     /// Whether the file system grants less than it reports as free.
     pub(crate) fn has_quota(&self) -> bool {
         self.quota.is_known()
+    }
+
+    /// Whether space is lacking, or a snapshot is due and the last attempt has failed. If writers went on between the
+    /// attempts, nodes that share a disk could take the space that all their snapshots need.
+    #[inline]
+    fn is_hindered(&self) -> bool {
+        self.is_lacking()
+            || self.is_snapshot_blocked.load(Relaxed) && self.expected().is_snapshot_due()
     }
 
     #[inline]
@@ -225,10 +233,10 @@ impl Space {
         self.is_snapshot_blocked.store(is_blocked, Relaxed);
     }
 
-    /// Ends the writers' wait if space has been lacking at each call for `PATIENCE`.
+    /// Ends the writers' wait if the node has been hindered at each call for `PATIENCE`.
     pub(super) fn check_patience(&self, now: Instant) {
         let mut since = self.lacking_since.lock();
-        if !self.is_lacking() {
+        if !self.is_hindered() {
             *since = None;
             self.former_limit.fetch_max(self.budget().state_bytes_max(), Relaxed);
         } else if now - *since.get_or_insert(now) >= PATIENCE {
