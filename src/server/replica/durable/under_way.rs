@@ -12,24 +12,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::time::{Duration, Instant};
 
-use crate::lock::Mutex;
 use crate::protocol::model::stamp::Dot;
 use crate::server::replica::Replica;
 use crate::task;
 
-/// How long peers get to confirm writes: long enough for a round to repeat a push that was dropped.
-const CONFIRMATION_TIME: Duration = Duration::from_secs(2);
-
-/// How long writers do not wait for peers that have missed that time.
-const EXCUSE_TIME: Duration = Duration::from_secs(20);
+/// How long peers get to confirm writes: below the 5 s after which common clients give up. A peer that never confirms
+/// slows the growth to one share in this time.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(4);
 
 /// One replica's growth that its peers have not confirmed.
 #[derive(Default)]
 pub(crate) struct Unconfirmed {
     bytes: AtomicI64,
     is_confirming: AtomicBool,
-    /// How many peers were last too slow, and when.
-    excused: Mutex<Option<(usize, Instant)>>,
 }
 
 impl Replica {
@@ -71,14 +66,9 @@ impl Replica {
             let seq = own.map_or(0, |(_, seqs)| seqs.dense());
             (bytes, Dot { origin, seq }, shard.peers().count())
         };
-        let excused = self.unconfirmed.excused.lock().filter(|(_, at)| at.elapsed() < EXCUSE_TIME);
-        let awaited = peer_count.saturating_sub(excused.map_or(0, |(count, _)| count));
-        if awaited > 0 && last_write.seq > 0 {
+        if peer_count > 0 && last_write.seq > 0 {
             let deadline = Instant::now() + CONFIRMATION_TIME;
-            let copies = self.wait_for_copies(last_write, awaited, Some(deadline)).await;
-            if copies < awaited {
-                *self.unconfirmed.excused.lock() = Some((peer_count - copies, Instant::now()));
-            }
+            self.wait_for_copies(last_write, peer_count, Some(deadline)).await;
         }
         if let Some(durable) = &self.durable {
             durable.unconfirmed_bytes.fetch_sub(bytes, Relaxed);
