@@ -20,6 +20,9 @@
 //! A queue of pushes can form before any delta has been late. So a sender, too, offers a large delta first, and sends
 //! it if the peer asks again in that round.
 //!
+//! A voter that follows the log is not paced. Its peers send it no delta of the log's writes, so its requests would
+//! only seem late.
+//!
 //! Digests and deltas mean the same as in any round, so a peer of any release takes part.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -88,6 +91,8 @@ pub(super) struct Pacing {
     late_peers: BTreeMap<NodeId, Lateness>,
     /// Until when the pushes so far justify a wait. A voter, for example, gets none, and so never waits.
     expects_pushes_until: Time,
+    /// Whether this replica is a voter that follows the log in strong mode.
+    follows_log: bool,
     /// When `Gossip::request_offers` is due.
     pub(super) check_at: Option<Time>,
 }
@@ -259,6 +264,12 @@ impl Gossip {
         *until = now + (until.since(now) + WAIT_PER_PUSHED_BYTE * bytes).min(PUSH_WAIT_MAX);
     }
 
+    /// Records whether this replica is a voter that follows the log in strong mode.
+    #[inline]
+    pub(crate) fn set_follows_log(&mut self, follows_log: bool) {
+        self.exchanges.pacing.follows_log = follows_log;
+    }
+
     fn base_round_trip(&self, now: Time, peer: NodeId) -> Duration {
         self.peers.live(peer).map_or(Duration::ZERO, |it| it.base_round_trip(now))
     }
@@ -295,12 +306,18 @@ impl Gossip {
     /// silence, so only one for known dots can be awaited.
     pub(super) fn needs_offer(&mut self, state: &Replicated, now: Time, peer: NodeId) -> bool {
         let pacing = &mut self.exchanges.pacing;
+        if pacing.follows_log {
+            return false;
+        }
         pacing.prune(state, now);
         pacing.expected_delay(peer).is_some() || pacing.requests.iter().any(|it| it.is_overdue(now))
     }
 
     /// Returns whether to request an offer now. Otherwise keeps it for [`Self::request_offers`].
     fn decide(&mut self, state: &Replicated, now: Time, peer: NodeId, offer: Offer) -> bool {
+        if self.exchanges.pacing.follows_log {
+            return true;
+        }
         let prompt_time = prompt_time_max(self.base_round_trip(now, peer));
         let pacing = &mut self.exchanges.pacing;
         pacing.prune(state, now);

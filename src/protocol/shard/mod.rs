@@ -501,9 +501,7 @@ impl Shard {
                 // if the peer is a voter to which the log will bring them anyway.
                 let peer_round = PeerRound { peer, round };
                 interest.take = interest.take
-                    && digest
-                        .as_ref()
-                        .is_none_or(|it| self.needs_delta(now, peer_round, it, output));
+                    && digest.as_ref().is_none_or(|it| self.needs_delta(now, peer, it, output));
                 let opening = Opening { hash, fingerprint, digest, interest };
                 let has_other_cells =
                     self.gossip.receive_open(&mut self.state, now, peer_round, opening, output);
@@ -516,7 +514,7 @@ impl Shard {
                 if !interest.take && !interest.give {
                     self.gossip.receive_refusal(peer_round);
                 }
-                interest.take = interest.take && self.needs_delta(now, peer_round, &digest, output);
+                interest.take = interest.take && self.needs_delta(now, peer, &digest, output);
                 self.gossip.receive_digest(
                     &mut self.state,
                     now,

@@ -30,12 +30,12 @@ use crate::protocol::wire::notice::Notice;
 impl Shard {
     /// Whether to answer a peer's digest with a delta. The answer is no if the peer is a voter that lacks only writes
     /// that the log will bring it. It would discard the delta, which can also be far larger than the log's entries: a
-    /// command of a few bytes may have changed a large value. The request is refused instead, and the strong
-    /// component is told that the peer is behind.
+    /// command of a few bytes may have changed a large value. The strong component is told instead that the peer is
+    /// behind.
     pub(super) fn needs_delta(
         &mut self,
         now: Time,
-        peer_round @ PeerRound { peer, .. }: PeerRound,
+        peer: NodeId,
         Digest(theirs): &Digest,
         output: &mut Output,
     ) -> bool {
@@ -49,7 +49,6 @@ impl Shard {
             ) && self.gossip.peers().live(peer).is_some_and(|link| !link.awaits_full_copy);
         if is_supplied_by_log {
             self.run_strong(now, StrongInput::PeerBehind(peer), output);
-            self.gossip.refuse_request(&self.state, peer_round, output);
         }
         !is_supplied_by_log
     }
@@ -94,7 +93,7 @@ impl Shard {
         if let Some(digest) = digest {
             // The sender pulls too. `take` says whether to send it a delta, and this node asks for no further digest.
             let interest =
-                Interest { take: self.needs_delta(now, peer_round, &digest, output), give: false };
+                Interest { take: self.needs_delta(now, peer, &digest, output), give: false };
             self.gossip.receive_digest(&mut self.state, now, peer_round, digest, interest, output);
         }
         let completed_delta = self.gossip.track_chunk(

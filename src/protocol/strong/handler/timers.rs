@@ -45,6 +45,8 @@ impl InputHandler<'_> {
             self.with_control(|control, cx| control.voters.primary.review(cx));
         }
         self.advance_log();
+        self.gossip
+            .set_follows_log(self.hard_state.is_strong_mode() && self.log.follows(self.hard_state));
         // A voter that fetches many missed slots pauses gossip deltas meanwhile. Resume them once it has the slots.
         if !self.log.is_replaying(self.hard_state, self.now) {
             self.gossip.resume_deltas(self.state, self.now, self.output);
