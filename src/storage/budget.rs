@@ -8,6 +8,9 @@
 //! A snapshot starts when the journal has used 1 MB. If it is still running at 2 MB, writes that add data wait for it,
 //! and at 3 MB all writes do. At 3.5 MB the journal discards records rather than take the snapshot's space.
 //!
+//! With a smaller state the journal has more space, and the first two steps still come at a quarter and at half of it.
+//! Other nodes on the same disk count on the same free space, so no journal may plan to use most of it.
+//!
 //! Writes that are already under way may take the state up to 15.5 MB, which is the largest whose snapshot fits.
 //!
 //! This file has no I/O and no state. `space` keeps the current numbers.
@@ -85,20 +88,20 @@ impl Budget {
         self.room() >= self.margin() / 4 && 2 * self.snapshot < self.total
     }
 
-    /// Whether the files take almost half of the budget, and a snapshot would free some of that.
+    /// Whether the journal has used a quarter of its space, and a snapshot would free some of that.
     #[inline]
     pub(super) fn is_snapshot_due(self) -> bool {
-        self.files >= self.state_bytes_max() + self.margin()
-            && self.files >= self.snapshot + self.margin() / 2
+        let used = self.files - self.snapshot;
+        used >= (self.total - 2 * self.snapshot) / 4 && used >= self.margin() / 2
     }
 
     /// Returns which writes must wait for the snapshot that is due. Writes that add data wait once the journal has used
-    /// three quarters of its space, or has only its share for deletes left.
+    /// half of its space, or has only its share for deletes left.
     #[inline]
     pub(super) fn pressure(self) -> Pressure {
         let left = self.total - self.files - self.state;
         let journal = self.total - 2 * self.state;
-        if !self.is_snapshot_due() || left >= (journal / 4).max(SHARE_MARGINS * self.margin()) {
+        if !self.is_snapshot_due() || left >= (journal / 2).max(SHARE_MARGINS * self.margin()) {
             Pressure::None
         } else if left >= self.margin() {
             Pressure::Growth

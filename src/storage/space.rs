@@ -9,6 +9,9 @@
 //! | [`Space::is_short`] | Only deletes or more space can help | Writes that add data are refused |
 //! | [`Space::next_segment_bytes`] is `None` | The journal would take the snapshot's space | It discards records |
 //!
+//! A journal that has discarded records has a *gap*, and is *catching up* while it writes the snapshot that covers it. A
+//! *flush* is `FLUSHALL` or `FLUSHDB`, which journals a tombstone for each key.
+//!
 //! A node cannot tell another program's file from another node's snapshot, which is gone in a moment. So if its data
 //! fitted before the budget shrank, it refuses writes only after [`PATIENCE`].
 
@@ -155,11 +158,13 @@ impl Space {
             || self.is_snapshot_blocked.load(Relaxed) && self.expected().is_snapshot_due()
     }
 
+    /// Whether no snapshot is running, and none can be written now.
     #[inline]
     fn is_blocked(&self) -> bool {
         self.is_snapshot_blocked.load(Relaxed) && !self.is_snapshot_running.load(Relaxed)
     }
 
+    /// Whether the present state fitted a moment ago, so that the space may return.
     #[inline]
     fn has_fitted(&self) -> bool {
         self.state.load(Relaxed) < self.former_limit.load(Relaxed)
@@ -339,6 +344,7 @@ impl Space {
         if !self.has_quota() {
             self.probe();
         }
+        // `budget` has the files as they are, and `expected` as they will be with the records that wait for this segment.
         let (budget, estimate, expected) = (self.measure(), self.estimate(), self.expected());
         let (mut shortage, margin) = (self.shortage.lock(), budget.margin());
         // Segments are preallocated, so they must be short beside the margins.

@@ -203,9 +203,10 @@ fn deletes_make_a_cluster_whole() {
     (0..6).for_each(run);
 }
 
-/// Three journals on one disk grow until none of the snapshots fits. Writes are then refused, although the data fits.
+/// On a shared disk, the other two nodes can keep the space for so long that a node's snapshot does not fit. It then
+/// refuses writes, although the data fits.
 #[test]
-#[ignore = "about one history in 50 with a shared disk fails"]
+#[ignore = "about one history in 250 with a shared disk fails"]
 fn known_fault_journals_on_a_shared_disk_take_all_snapshots_space() {
-    (0..10).for_each(|_| [600_099, 600_331, 600_349].into_iter().for_each(run));
+    (0..10).for_each(|_| run(600_349));
 }
