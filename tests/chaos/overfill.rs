@@ -192,6 +192,21 @@ fn short_requests_cannot_overfill_strong_shards() {
     short_requests_cannot_overfill(&[STRONG, SHARDS]);
 }
 
+/// Each edit writes the whole value again, but the data does not grow by that.
+#[test]
+fn pipelined_edits_of_one_large_value_are_not_refused() {
+    sealed::run(TAKES, || {
+        let site = Site::sealed(3, 32 << 20);
+        let nodes = start(&site, "interval", &[STRONG]);
+        assert_eq!(nodes[0].ask(&["SETRANGE", "value", "99999", "."]), Reply::Integer(100_000));
+        let mut client = nodes[0].client();
+        client.send("APPEND value .\r\n".repeat(100).as_bytes());
+        for length in 100_001..=100_100 {
+            assert_eq!(client.reply().expect("a reply"), Reply::Integer(length));
+        }
+    });
+}
+
 /// The three snapshots do not fit at the same time.
 fn instances_share_a_disk(flags: &[&str]) {
     sealed::run(TAKES, || {

@@ -16,11 +16,13 @@
 //! A call that was executed is still discarded if it sets a TTL from a start that may be too early (`Limits::capped_by`),
 //! or if it writes more than the proposer's disk has room for.
 
+use std::collections::BTreeMap;
+
 use super::RestoreBatch;
 use crate::protocol::command::flush;
 use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
 use crate::protocol::lifecycle::restore::Restored;
-use crate::protocol::model::cell::{CellWrite, Content, Write};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Write};
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
@@ -49,9 +51,34 @@ pub(crate) struct Applier<'a> {
     pub(crate) output: &'a mut Output,
     /// The admitted entry's limits, less what its calls have written so far.
     pub(crate) limits: Limits,
+    /// The greatest size with which each cell has been charged to `limits`.
+    pub(crate) charged_bytes: BTreeMap<(Key, Field), usize>,
 }
 
 impl Applier<'_> {
+    /// Takes a large write's bytes from the entry's limit. Returns false, and takes nothing, if they exceed it.
+    ///
+    /// A cell counts once per entry, so that repeated edits of one value do not add up. The size of the stored cell is
+    /// not subtracted, because voters purge expired keys at different times.
+    fn charge(&mut self, cells: &[CellWrite]) -> bool {
+        let values = cells.iter().filter(|cell| cell.content != Content::Tombstone);
+        let growth_of = |cell: &CellWrite| {
+            let name = (cell.key.clone(), cell.field.clone());
+            let charged = self.charged_bytes.get(&name).copied().unwrap_or(0);
+            (name, cell.bytes().saturating_sub(charged))
+        };
+        let growths = Vec::from_iter(values.map(growth_of));
+        let bytes = growths.iter().map(|(_, growth)| *growth as u64).sum();
+        let Some(rest) = self.limits.write_bytes_max.and_then(|it| it.checked_sub(bytes)) else {
+            return false;
+        };
+        self.limits.write_bytes_max = Some(rest);
+        for (name, growth) in growths {
+            *self.charged_bytes.entry(name).or_default() += growth;
+        }
+        true
+    }
+
     /// Checks whether an entry may be applied. If so, raises the cutoffs that its header lists, and returns the time
     /// from which its relative TTLs count.
     ///
@@ -78,6 +105,7 @@ impl Applier<'_> {
             self.raise_cutoff_or_void(cutoff);
         }
         self.limits = limits.map(|it| *it).unwrap_or_default();
+        self.charged_bytes.clear();
         Some(ttl_start)
     }
 
@@ -275,14 +303,12 @@ impl Applier<'_> {
                     let clocks = skew.describe(|node| self.writer.roster.label(node));
                     return (Outcome::failed(Failure::ClockSkew(clocks)), None);
                 }
-                if let Some(bytes_left) = &mut self.limits.write_bytes_max
+                if self.limits.write_bytes_max.is_some()
                     && let Some(bytes) = large_write_bytes(&cells)
                     && task.step.needs_disk_space()
+                    && !self.charge(&cells)
                 {
-                    let Some(rest) = bytes_left.checked_sub(bytes as u64) else {
-                        return (Outcome::failed(Failure::too_large_for_disk(bytes)), None);
-                    };
-                    *bytes_left = rest;
+                    return (Outcome::failed(Failure::too_large_for_disk(bytes)), None);
                 }
                 // A proposer that was paused chooses a TTL start that is too early, so the TTL is too short. Before the
                 // reply, `requests::leases` detects that by comparing the start returned here with the voters' clocks.

@@ -306,6 +306,7 @@ impl InputHandler<'_> {
             now: self.now,
             output: self.output,
             limits: Default::default(),
+            charged_bytes: Default::default(),
         }
     }
 
