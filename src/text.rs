@@ -30,7 +30,8 @@ pub(crate) fn read_bounded(file: File, bytes_max: u64) -> io::Result<Vec<u8>> {
 /// Decodes UTF-8, or UTF-16 with a byte order mark. The mark is removed; line endings are kept.
 pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
     match encoding_rs::UTF_8.decode(bytes) {
-        (text, _, false) => Ok(text.into_owned()),
+        // UTF-16 without a mark is valid UTF-8 with NUL characters.
+        (text, _, false) if !text.contains('\0') => Ok(text.into_owned()),
         _ => Err(io::Error::new(
             ErrorKind::InvalidData,
             "the file is not valid UTF-8; save it as UTF-8",

@@ -102,6 +102,8 @@ fn doctor_accepts_the_settings_with_which_a_node_starts_and_no_others() {
         "--wire-level 1",
         &same_port,
         "--ready-file .",
+        "--ready-file new/",
+        "--ready-file new --data new",
         "--listen 0.0.0.0:0",
         "--create --durability none",
         "--max-value 1TB",

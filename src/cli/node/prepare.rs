@@ -266,7 +266,10 @@ fn check_ready_file(settings: &Settings) -> Result<(), InvalidSetting> {
     let parent = path.parent().unwrap_or(path);
     let will_be_created = parent.as_os_str().is_empty()
         || settings.data_directory().is_some_and(|data| data.starts_with(parent));
-    let problem = if path.is_dir() {
+    let is_directory = path.is_dir()
+        || path.to_string_lossy().ends_with(std::path::is_separator)
+        || settings.data_directory().is_some_and(|data| data.starts_with(path));
+    let problem = if is_directory {
         format!("{} is a directory", path.display())
     } else if !will_be_created && !parent.is_dir() {
         format!("{} is not a directory", parent.display())
