@@ -137,13 +137,19 @@ fn invalid_faults_are_refused_with_a_remedy() {
 fn a_stopped_peer_returns_with_its_data_and_accuses_nobody() {
     block_on(async {
         let cluster = start_local(Mode::Eventual, None).await;
-        let [first, _, stopped] = cluster.nodes() else { unreachable!() };
+        let [first, second, stopped] = cluster.nodes() else { unreachable!() };
+        // The cut keeps this write from the others until its node has stopped.
+        for other in [first, second] {
+            let cut = fault(true, Duration::ZERO, 0.0);
+            cluster.set_link(stopped.id(), other.id(), cut).await.unwrap();
+        }
+        client_of(stopped).set("before", "").await.unwrap();
         cluster.stop(stopped.id()).unwrap();
-        stopped.set("before", "").await.unwrap();
-        first.set("meanwhile", "").await.unwrap();
+        client_of(first).set("meanwhile", "").await.unwrap();
         until("the others to notice", || links(first) == 1).await;
         assert!(!holds(first, "before") && !holds(stopped, "meanwhile"));
         cluster.start(stopped.id()).unwrap();
+        cluster.heal().await.unwrap();
         until("both writes", || holds(first, "before") && holds(stopped, "meanwhile")).await;
         assert_nobody_was_down(std::slice::from_ref(stopped));
     });
@@ -157,7 +163,7 @@ fn a_sudden_latency_delays_writes_and_neither_end_gives_up() {
         cluster.set_link(near.id(), far.id(), fault(false, LATENCY, 0.0)).await.unwrap();
         for (from, to, key) in [(&near, &far, "out"), (&far, &near, "in"), (&near, &far, "again")] {
             let began = Instant::now();
-            from.set(key, "").await.unwrap();
+            client_of(from).set(key, "").await.unwrap();
             until("the write", || holds(to, key)).await;
             assert!(began.elapsed() >= LATENCY, "{key} arrived after {:?}", began.elapsed());
         }
