@@ -447,7 +447,7 @@ fn members_leave_and_are_named_by_name_or_digits() {
     retire(&other[..10], 7, &["is up", &other]);
     retire(&"0".repeat(32), 4, &["quorumor members"]);
     retire("eve", 4, &["\"eve\"", "quorumor members"]);
-    retire("eve&", 2, &["member's id"]);
+    retire("eve&", 4, &["no member", "eve&"]);
 
     set(&nodes[2], "last", "words");
     let leaver = nodes[2].http.to_string();

@@ -77,7 +77,7 @@ fn unknown_words_are_refused_with_what_is_known() {
 fn modes_and_voters_are_named_when_they_are_wrong() {
     refuses(&["node", "--consistency", "weak"], 2, &["eventual or strong"]);
     refuses(&["node", "--voters", "11"], 2, &["1 to 9"]);
-    refuses(&["mode", "strong", "--without", "x&z"], 2, &["member's id"]);
+    refuses(&["mode", "strong", "--without", " "], 2, &["name a member"]);
     refuses(&["mode", "eventual", "--without", "ada"], 2, &["quorumor retire ada"]);
     refuses(&["mode", "strong", "--http", "127.0.0.1:1"], 3, &["no node is listening"]);
 }

@@ -110,7 +110,6 @@ fn retire_takes_several_members_and_still_an_address() {
     for name in ["a", "b", "c", "d", "e", "f", "localhost"] {
         assert_eq!(states(&node, name), ["retired"], "{name}");
     }
-    for words in [",", "a,x&z"] {
-        assert_eq!(retire(&[words, &address]).status.code(), Some(2), "{words}");
-    }
+    assert_eq!(retire(&[",", "--http", &address]).status.code(), Some(2));
+    assert_eq!(retire(&["x&z", &address]).status.code(), Some(4));
 }
