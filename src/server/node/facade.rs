@@ -110,12 +110,6 @@ impl Node {
         wall()
     }
 
-    /// Locks the home shard: the only one, or the control shard.
-    #[doc(hidden)]
-    pub fn enter(&self) -> ShardGuard<'_> {
-        self.home().lock()
-    }
-
     /// Whether the node is closed. Local reads still work then.
     pub fn is_closed(&self) -> bool {
         self.host().is_closed()
@@ -365,5 +359,13 @@ impl Node {
     #[doc(hidden)]
     pub fn publish(&self, messages: Vec<Published>, except: Option<&Arc<Listener>>) {
         self.requests().publish(&messages, except);
+    }
+}
+
+#[doc(hidden)]
+impl Node {
+    /// Locks the home shard: the only one, or the control shard.
+    pub fn enter(&self) -> ShardGuard<'_> {
+        self.home().lock()
     }
 }
