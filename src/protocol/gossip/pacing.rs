@@ -20,8 +20,8 @@
 //! A queue of pushes can form before any delta has been late. So a sender, too, offers a large delta first, and sends
 //! it if the peer asks again in that round.
 //!
-//! A voter that follows the log is not paced. Its peers send it no delta of the log's writes, so its requests would
-//! only seem late.
+//! In strong mode, a voter is not paced. While it follows the log, its peers send it no delta of the log's writes, so its
+//! requests would only seem late. While it does not, a delayed round would make the state transfer send the same cells.
 //!
 //! Digests and deltas mean the same as in any round, so a peer of any release takes part.
 
@@ -91,8 +91,8 @@ pub(super) struct Pacing {
     late_peers: BTreeMap<NodeId, Lateness>,
     /// Until when the pushes so far justify a wait. A voter, for example, gets none, and so never waits.
     expects_pushes_until: Time,
-    /// Whether this replica is a voter that follows the log in strong mode.
-    follows_log: bool,
+    /// Whether this replica is a voter in strong mode.
+    is_voter: bool,
     /// When `Gossip::request_offers` is due.
     pub(super) check_at: Option<Time>,
 }
@@ -264,10 +264,10 @@ impl Gossip {
         *until = now + (until.since(now) + WAIT_PER_PUSHED_BYTE * bytes).min(PUSH_WAIT_MAX);
     }
 
-    /// Records whether this replica is a voter that follows the log in strong mode.
+    /// Records whether this replica is a voter in strong mode.
     #[inline]
-    pub(crate) fn set_follows_log(&mut self, follows_log: bool) {
-        self.exchanges.pacing.follows_log = follows_log;
+    pub(crate) fn set_is_voter(&mut self, is_voter: bool) {
+        self.exchanges.pacing.is_voter = is_voter;
     }
 
     fn base_round_trip(&self, now: Time, peer: NodeId) -> Duration {
@@ -306,7 +306,7 @@ impl Gossip {
     /// silence, so only one for known dots can be awaited.
     pub(super) fn needs_offer(&mut self, state: &Replicated, now: Time, peer: NodeId) -> bool {
         let pacing = &mut self.exchanges.pacing;
-        if pacing.follows_log {
+        if pacing.is_voter {
             return false;
         }
         pacing.prune(state, now);
@@ -315,7 +315,7 @@ impl Gossip {
 
     /// Returns whether to request an offer now. Otherwise keeps it for [`Self::request_offers`].
     fn decide(&mut self, state: &Replicated, now: Time, peer: NodeId, offer: Offer) -> bool {
-        if self.exchanges.pacing.follows_log {
+        if self.exchanges.pacing.is_voter {
             return true;
         }
         let prompt_time = prompt_time_max(self.base_round_trip(now, peer));

@@ -46,7 +46,7 @@ impl InputHandler<'_> {
         }
         self.advance_log();
         self.gossip
-            .set_follows_log(self.hard_state.is_strong_mode() && self.log.follows(self.hard_state));
+            .set_is_voter(self.hard_state.is_strong_mode() && self.hard_state.voter.is_some());
         // A voter that fetches many missed slots pauses gossip deltas meanwhile. Resume them once it has the slots.
         if !self.log.is_replaying(self.hard_state, self.now) {
             self.gossip.resume_deltas(self.state, self.now, self.output);
