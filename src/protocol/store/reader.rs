@@ -129,7 +129,7 @@ impl Reader {
         }
     }
 
-    /// Like [`Reader::text`], but a key of another type reads as `None`.
+    /// Passes the string at `key` to `read`. A missing or expired key, or one of another type, reads as `None`.
     #[inline]
     pub fn string<T>(&self, key: &[u8], now: WallTime, read: impl FnOnce(Option<&[u8]>) -> T) -> T {
         self.text(key, now, |text| read(text.string()))
