@@ -10,9 +10,8 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumor::protocol::boundary::Reply;
+use quorumor::operation::Answer;
 use quorumor::protocol::config::Durability;
-use quorumor::protocol::operation::Answer;
 use quorumor::protocol::profile::Link;
 use quorumor::sim::plan::{
     Act, ClientRequest, DETECTION_DEFAULT, Delivery, Plan, Settings, StrongSettings, Wires,
@@ -86,12 +85,10 @@ fn flip_flop(nodes: usize, strong: Option<StrongSettings>) -> String {
                 println!("  {} {}", NAMES[node], if is_up { "is back" } else { "fails" });
             }
         }
-        for (_, reply) in &world.output().reply {
-            match reply {
-                Reply::Written { .. } => println!("  a write is acknowledged"),
-                Reply::Operated { answer: Answer::Bulk(note), .. } => {
-                    last = String::from_utf8_lossy(note).into_owned();
-                }
+        for (_, outcome) in &world.output().outcomes {
+            match &outcome.answer {
+                Ok(Answer::Ok) => println!("  a write is acknowledged"),
+                Ok(Answer::Bulk(note)) => last = String::from_utf8_lossy(note).into_owned(),
                 _ => {}
             }
         }

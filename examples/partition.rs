@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorumor::protocol::boundary::{Input, Output, Request, Token};
+use quorumor::protocol::boundary::{Input, Output};
 use quorumor::protocol::config::Config;
 use quorumor::protocol::event::Event;
 use quorumor::protocol::id::{NodeId, Origin};
@@ -39,10 +39,16 @@ impl World {
         self.shards[node].config().node
     }
 
-    /// One input at one node; what it sends goes onto the wire.
+    /// One input at one node.
     fn handle(&mut self, node: usize, input: Input<'_>) {
         let mut output = Output::default();
         self.shards[node].handle(self.now, input, &mut output);
+        self.carry_out(node, output);
+    }
+
+    /// What a node sends goes onto the wire.
+    fn carry_out(&mut self, node: usize, mut output: Output) {
+        self.shards[node].finish(self.now, &mut output);
         for send in output.send {
             self.wire.push_back((1 - node, send.envelope));
         }
@@ -61,7 +67,9 @@ impl World {
 
     fn set(&mut self, node: usize, key: &str, value: &str) {
         let (key, value) = (key.as_bytes(), value.as_bytes());
-        self.handle(node, Input::Request(Token::default(), Request::Set { key, value }));
+        let mut output = Output::default();
+        self.shards[node].set(self.now, key, value, &mut output);
+        self.carry_out(node, output);
         let (stamp, _) = self.shards[node].reader().stamp(key).expect("just written");
         println!(
             "  {} writes {:?} with counter {}",

@@ -32,4 +32,4 @@ pub use lifecycle::{expiry, rebuild, restore, roster, stability};
 pub use model::{cell, config, digest, glob, id, stamp, time, version};
 pub use shard::recovery;
 pub use state::{clock, why};
-pub use wire::{boundary, codec, event, message, record};
+pub use wire::{boundary, codec, event, message, outcome, record};

@@ -21,7 +21,6 @@ use crate::protocol::model::cell::Key;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::Time;
 use crate::protocol::profile::Profile;
-use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::event::Event;
 
 /// The maximum number of nodes. If all pairs exchange messages, as in [`run`], memory grows quadratically: 2,000 nodes
@@ -127,9 +126,9 @@ pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) ->
             let node = happening.node().unwrap_or_default();
             world.perform(happening);
             let at = world.now().since(load_start);
-            reply_count += world.output().reply.len();
-            for (token, reply) in &world.output().reply {
-                if let Reply::Written { stamp, .. } = *reply {
+            reply_count += world.output().outcomes.len();
+            for (token, outcome) in &world.output().outcomes {
+                if let Some((stamp, _)) = outcome.last_write() {
                     // The plan has one act for each write, so the act's index is the write's.
                     observe(Observation::Written { write: act_of(*token), stamp, at });
                 }

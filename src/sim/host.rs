@@ -15,8 +15,8 @@ mod connection;
 mod partition;
 
 use crate::protocol::shard::copies::Copies;
+use crate::protocol::transfer::Transfers;
 use crate::protocol::transfer::stripes::STRIPES_MAX;
-use crate::protocol::transfer::{Packet, Transfers};
 use crate::protocol::wire::outcome::{Outcome, Token};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -42,9 +42,9 @@ use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::narration::trace::Trace;
 use crate::protocol::shard::recovery::Recovery;
-use crate::protocol::store::LossReport;
 use crate::protocol::strong::SwitchOrder;
 use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
+use crate::protocol::wire::event::Event;
 use crate::protocol::wire::level::Levels;
 use connection::Connection;
 use partition::Partition;
@@ -90,25 +90,23 @@ pub(super) struct HostContext<'a> {
 /// rest.
 #[derive(Default)]
 pub(super) struct Effects {
-    /// The messages, replies and events of all replicas. A reply is listed here at once, even if it must wait for a
+    /// The outputs of all replicas. A reply is listed here at once, even if it must wait for a
     /// sync before it reaches its client.
     pub(super) output: Output,
     /// The node and shard of each event in `output.events`, in the same order.
     pub(super) event_sources: Vec<(usize, ShardId)>,
     /// The messages between a partitioned cluster's routes and replica agents.
     pub(super) routed_messages: Vec<(ShardId, Outgoing)>,
-    /// The frames of large-value transfers.
-    pub(super) packets: Vec<Packet>,
     /// The duration and journal position of each new sync.
     pub(super) syncs: Vec<(Duration, usize)>,
     /// The tokens of the replies that have reached their clients in this step.
     pub(super) delivered_tokens: Vec<Token>,
     /// The decoded form of those replies that answer commands.
     pub(super) client_replies: Vec<(Token, ClientReply)>,
+    /// The tokens of those `output.outcomes` that answer a plain `SET`, `MSET` or `DEL`.
+    pub(super) plain_writes: Vec<Token>,
     /// The placement tables that were adopted, and the replicas that were deleted.
     pub(super) placement_reports: Vec<PlacementReport>,
-    /// The records of writes that lost a conflict.
-    pub(super) conflict_records: Vec<LossReport>,
 }
 
 struct Replica {
@@ -140,8 +138,8 @@ impl Effects {
         self.event_sources.clear();
         self.delivered_tokens.clear();
         self.client_replies.clear();
+        self.plain_writes.clear();
         self.placement_reports.clear();
-        self.conflict_records.clear();
     }
 }
 
@@ -545,13 +543,18 @@ impl HostContext<'_> {
             .insert(index, Replica { shard, output, agent, wake_at, journal_position });
     }
 
-    /// Passes a reply on to its client once the journal is durable up to `position`.
-    fn queue_reply(&mut self, position: usize, shard: ShardId, token: Token, reply: Reply) {
-        let (reply, client_reply) = match self.host.pending_commands.remove(&token) {
-            Some(format) => format.decode(reply),
-            None => (reply, None),
-        };
-        self.effects.output.reply.push((token, reply));
+    /// Passes a task's outcome on to its client once the journal is durable up to `position`.
+    fn queue_outcome(
+        &mut self,
+        position: usize,
+        shard: ShardId,
+        token: Token,
+        mut outcome: Outcome,
+    ) {
+        let format = self.host.pending_commands.remove(&token);
+        let client_reply = format.map(|format| format.decode(&mut outcome));
+        self.effects.plain_writes.extend(format.filter(|it| it.is_plain_write).map(|_| token));
+        self.effects.output.outcomes.push((token, outcome));
         self.host.deferred.push((position, shard, Deferred::Reply(token, client_reply)));
     }
 
@@ -566,11 +569,10 @@ impl HostContext<'_> {
                 replica.shard.finish(now, &mut replica.output);
                 Vec::new()
             });
+        let Output { append, send, packets, events, reply, outcomes, losses, wake, .. } =
+            &mut replica.output;
         // Notices are lines for the server's log, so discard them.
-        replica.shard.take_notices();
-        self.effects.conflict_records.extend(replica.shard.take_losses());
-        self.effects.packets.extend(replica.shard.take_packets());
-        let Output { append, send, reply, events, wake, .. } = &mut replica.output;
+        events.retain(|event| !matches!(event, Event::Notice(_)));
         if let Some(trace) = &mut self.host.trace {
             trace.record_output(now, &replica.shard, events, send);
         }
@@ -591,14 +593,16 @@ impl HostContext<'_> {
                 .syncs
                 .extend(self.disk.start_sync(setup.sync_time_max, &mut self.host.rng));
         }
-        let (position, replies) = (replica.journal_position, std::mem::take(reply));
-        let outcomes = std::mem::take(replica.shard.completed_outcomes());
+        let position = replica.journal_position;
+        let (replies, outcomes) = (std::mem::take(reply), std::mem::take(outcomes));
         // The shard passes a sync token in `tell` if it wants to learn when these records are durable.
         let sync_token = append.tell.filter(|_| self.plan.has_disks());
         self.host
             .deferred
             .extend(sync_token.map(|token| (position, shard, Deferred::Durable(token))));
         self.effects.output.send.append(send);
+        self.effects.output.packets.append(packets);
+        self.effects.output.losses.append(losses);
         self.effects.event_sources.extend(events.iter().map(|_| (self.host.node_index, shard)));
         self.effects.output.events.append(events);
         self.effects.output.wake = replica.wake_at;
@@ -625,18 +629,18 @@ impl HostContext<'_> {
         outcomes: Vec<(Token, Outcome)>,
     ) {
         if self.setup.layout.is_none() {
-            let outcomes = outcomes.into_iter().map(|(token, outcome)| (token, outcome.into()));
-            for (token, reply) in replies.into_iter().chain(outcomes) {
-                self.queue_reply(wait_position, shard, token, reply);
-            }
-        } else if shard == CONTROL {
+            let release =
+                |(token, _): &(Token, _)| (wait_position, shard, Deferred::Reply(*token, None));
+            self.host.deferred.extend(replies.iter().map(release));
+        }
+        if shard == CONTROL {
             let actions =
                 outcomes.into_iter().map(|(token, it)| Deferred::ProposalOutcome(token, it));
             self.host.deferred.extend(actions.map(|action| (wait_position, shard, action)));
         } else {
             self.effects.output.reply.extend(replies);
             for (token, outcome) in outcomes {
-                self.queue_reply(wait_position, shard, token, outcome.into());
+                self.queue_outcome(wait_position, shard, token, outcome);
             }
         }
     }

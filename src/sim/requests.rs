@@ -20,7 +20,7 @@ use crate::protocol::model::database::Database;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::strong::Refusal;
-use crate::protocol::wire::boundary::Reply;
+use crate::protocol::wire::outcome::{Failure, Outcome};
 
 /// One command in this many is sent as a script, and one as a transaction.
 const WRAP_ONE_IN: u8 = 8;
@@ -75,9 +75,8 @@ pub(super) struct PreparedCommand {
 pub(super) struct ReplyFormat {
     /// Whether the command was wrapped in a transaction, so that its answer is the last element of the reply.
     is_wrapped_in_transaction: bool,
-    /// Whether the command is a plain `SET`, `MSET` or `DEL`. [`World::output`](super::world::World::output) shows the
-    /// reply to those as [`Reply::Written`].
-    is_plain_write: bool,
+    /// Whether the command is a plain `SET`, `MSET` or `DEL`. A trace does not show the answer to those.
+    pub(super) is_plain_write: bool,
 }
 
 /// A reply, as its client understands it.
@@ -280,47 +279,40 @@ impl PreparedCommand {
 }
 
 impl ReplyFormat {
-    /// Decodes a reply, and returns it in two forms. The `Reply` is for the public API, and is what the command would
-    /// have got without wrapping. The `ClientReply` is for the checkers.
-    pub(super) fn decode(self, reply: Reply) -> (Reply, Option<ClientReply>) {
-        // `Operated` means that the task ran. Every other variant is a failure.
-        let Reply::Operated { answer, written } = reply else {
-            let decoded = match &reply {
-                Reply::Refused(Refusal::Unknown) => ClientReply::Unknown,
-                Reply::Refused(why) => ClientReply::Refused(format!("{why:?}")),
-                Reply::Unwritable => ClientReply::Refused("Unwritable".to_owned()),
-                other => ClientReply::Unexpected(format!("{other:?}")),
-            };
-            return (reply, Some(decoded));
+    /// Gives an outcome the answer that its command would have got without wrapping, and decodes it for the checkers.
+    pub(super) fn decode(self, outcome: &mut Outcome) -> ClientReply {
+        let written = outcome.last_write();
+        let answer = match &mut outcome.answer {
+            Ok(answer) => answer,
+            Err(failure) => return ClientReply::from_failure(failure.clone()),
         };
-        let answer = match answer {
-            Answer::Array(mut all) if self.is_wrapped_in_transaction => {
-                all.pop().unwrap_or(Answer::NilArray)
+        match answer {
+            Answer::Array(all) if self.is_wrapped_in_transaction => {
+                *answer = all.pop().unwrap_or(Answer::NilArray);
             }
             // A script returns `OK` as a status.
-            Answer::Status(text) if text == "OK" => Answer::Ok,
-            answer => answer,
-        };
-        let decoded = match &answer {
+            Answer::Status(text) if text == "OK" => *answer = Answer::Ok,
+            _ => {}
+        }
+        match answer {
             Answer::Refused(Refused::NeedsOrder(_)) => ClientReply::NeedsStrong,
             // `Misread` is any other error, as the text that Redis clients get.
             Answer::Misread(text) => ClientReply::from_error_text(&String::from_utf8_lossy(text)),
             answer => ClientReply::Answer(answer.clone(), written),
-        };
-        // `Reply::of_write` can express only these answers. Any other, such as an error text, stays as it is.
-        let is_write_reply = match &answer {
-            Answer::Refused(_) | Answer::Integer(0) => true,
-            Answer::Ok | Answer::Integer(_) => written.is_some(),
-            _ => false,
-        };
-        let reply = Reply::Operated { answer, written };
-        let reply =
-            if self.is_plain_write && is_write_reply { Reply::of_write(reply) } else { reply };
-        (reply, Some(decoded))
+        }
     }
 }
 
 impl ClientReply {
+    fn from_failure(failure: Failure) -> Self {
+        match failure.without_details() {
+            Failure::Refused(Refusal::Unknown) => Self::Unknown,
+            Failure::Refused(why) => Self::Refused(format!("{why:?}")),
+            Failure::Unwritable(_) => Self::Refused("Unwritable".to_owned()),
+            failure => Self::from_error_text(&failure.to_string()),
+        }
+    }
+
     /// Classifies an error by its text.
     fn from_error_text(text: &str) -> Self {
         match text.split_once("; nothing was changed") {

@@ -16,6 +16,7 @@ use super::happening::{Happening, SimEvent, Timer};
 use super::network::Sending;
 use super::plan::{Act, ClientRequest, Delivery, Wires};
 use super::world::{Sent, World};
+use crate::protocol::command::operation::Answer;
 use crate::protocol::model::cell::{self, Content};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::Stamp;
@@ -23,6 +24,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::event::{Conflict, Event};
 use crate::protocol::wire::message::Message;
+use crate::protocol::wire::outcome::Failure;
 
 /// The maximum number of a message's writes, or of a request's keys, that are listed.
 const LISTED_MAX: usize = 3;
@@ -176,25 +178,28 @@ impl Story {
         self.write_sent(world.sent());
         for (_, reply) in &output.reply {
             let sentence = match reply {
-                Reply::Written { stamp, .. } => format!("done as {}", self.format_stamp(*stamp)),
-                Reply::Operated { answer, written: None } => format!("answered {answer:?}"),
-                Reply::Operated { answer, written: Some((stamp, _)) } => {
-                    format!("done as {}, answered {answer:?}", self.format_stamp(*stamp))
-                }
+                Reply::Written(stamp) => format!("done as {}", self.format_stamp(*stamp)),
                 Reply::Nothing => "nothing to be done".to_owned(),
-                Reply::Exhausted => "refused: the counters are exhausted".to_owned(),
-                Reply::TooLarge => "refused: too large".to_owned(),
-                Reply::Reserved => "refused: reserved".to_owned(),
-                Reply::Unknown => "refused: no such member".to_owned(),
+                Reply::NoSuchMember => "refused: no such member".to_owned(),
                 Reply::Begun => "has begun".to_owned(),
-                Reply::OutOfMemory => "refused: out of memory".to_owned(),
-                Reply::Refused(refusal) => format!("refused: {refusal}"),
+                Reply::Failed(failure) => describe_failure(failure),
                 Reply::Switched(outcome) => format!("tells the client: {outcome:?}"),
-                Reply::Unwritable => "refused: nothing becomes durable".to_owned(),
                 Reply::Answer { covers: true, .. } => "tells the client: yes, it has".to_owned(),
                 Reply::Answer { covers: false, .. } => "tells the client: not yet".to_owned(),
             };
             self.write_detail_line(&sentence);
+        }
+        for (token, outcome) in &output.outcomes {
+            let is_plain_write = world.effects.plain_writes.contains(token)
+                && matches!(outcome.answer, Ok(Answer::Ok | Answer::Integer(_)));
+            let stamp = outcome.last_write().map(|(stamp, _)| self.format_stamp(stamp));
+            self.write_detail_line(&match (&outcome.answer, stamp) {
+                (Err(failure), _) => describe_failure(failure),
+                (Ok(_), Some(stamp)) if is_plain_write => format!("done as {stamp}"),
+                (Ok(_), None) if is_plain_write => "nothing to be done".to_owned(),
+                (Ok(answer), Some(stamp)) => format!("done as {stamp}, answered {answer:?}"),
+                (Ok(answer), None) => format!("answered {answer:?}"),
+            });
         }
         for event in &output.events {
             if let Some(sentence) = self.describe_event(world, event) {
@@ -334,6 +339,7 @@ impl Story {
             Event::Rebuilt { kept } => {
                 format!("has joined a copy, and keeps {kept} cells of its own")
             }
+            Event::Notice(_) => return None,
             Event::Quarantined { peer, why } => format!("QUARANTINE of {}: {why}", name(*peer)),
         })
     }
@@ -445,5 +451,12 @@ fn describe_act(world: &World, act: &Act) -> String {
             format!("n{} receives a delayed write of {value} with counter {counter}", node + 1)
         }
         Act::FaultsEnd => "the faults end: all links and nodes are up".to_owned(),
+    }
+}
+
+fn describe_failure(failure: &Failure) -> String {
+    match failure.clone().without_details() {
+        Failure::Unwritable(_) => "refused: nothing becomes durable".to_owned(),
+        failure => format!("refused: {failure}"),
     }
 }

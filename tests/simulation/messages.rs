@@ -17,8 +17,9 @@ use quorumor::protocol::digest::Digest;
 use quorumor::protocol::event::{Event, ProtocolViolation};
 use quorumor::protocol::id::{NodeId, Origin, ShardId};
 use quorumor::protocol::message::{Envelope, Message, Scope, WIRE_VERSION};
+use quorumor::protocol::operation::{Keys, Moment, Operation, Text};
 use quorumor::protocol::roster::{MEMBERS_MAX, Member, State};
-use quorumor::protocol::shard::Shard;
+use quorumor::protocol::shard::{Shard, Submission};
 use quorumor::protocol::stamp::{Dot, Epoch, Lamport, Stamp};
 use quorumor::protocol::time::{Time, WallTime};
 use twox_hash::XxHash3_64;
@@ -60,27 +61,39 @@ impl Pair {
             events: Vec::new(),
             wakes: [None; 2],
         };
-        let set = |key, value| Request::Set { key, value };
-        pair.handle(ONE, Input::Request(Token(1), set(b"ours", b"one")));
-        pair.handle(TWO, Input::Request(Token(1), set(b"theirs", b"two")));
-        pair.handle(
-            TWO,
-            Input::Request(Token(1), Request::SetAll(&[(b"ours", b"2"), (b"c", b"")])),
-        );
-        pair.handle(TWO, Input::Request(Token(1), Request::Delete(&[b"theirs"])));
-        pair.handle(TWO, Input::Request(Token(1), set(b"long", &[b'x'; 300])));
+        pair.set(ONE, &[("ours", "one")]);
+        pair.set(TWO, &[("theirs", "two")]);
+        pair.set(TWO, &[("ours", "2"), ("c", "")]);
+        pair.submit(TWO, Operation::Keys(Keys::Delete(vec!["theirs".into()])));
+        pair.set(TWO, &[("long", &"x".repeat(300))]);
         pair.handle(ONE, Input::PeerUp(TWO, Duration::from_millis(1)));
         pair.handle(TWO, Input::PeerUp(ONE, Duration::from_millis(1)));
         pair
     }
 
     fn handle(&mut self, at: NodeId, input: Input<'_>) {
+        self.step(at, |shard, now, output| shard.handle(now, input, output));
+    }
+
+    fn set(&mut self, at: NodeId, pairs: &[(&str, &str)]) {
+        let pairs = pairs.iter().map(|&(key, value)| (key.into(), value.into()));
+        self.submit(at, Operation::Text(Text::SetMany(pairs.collect())));
+    }
+
+    fn submit(&mut self, at: NodeId, operation: Operation<'_>) {
+        let task = operation.into();
+        self.step(at, |shard, now, output| {
+            shard.submit(now, Submission::new(Token(1), &task, Moment::default()), output);
+        });
+    }
+
+    fn step(&mut self, at: NodeId, call: impl FnOnce(&mut Shard, Time, &mut Output)) {
         let mut output = Output::default();
         let (shard, wake) = match at {
             ONE => (&mut self.one, &mut self.wakes[0]),
             _ => (&mut self.two, &mut self.wakes[1]),
         };
-        shard.handle(self.now, input, &mut output);
+        call(shard, self.now, &mut output);
         *wake = output.wake;
         for send in output.send {
             let frame = codec::encode(&send.envelope);
@@ -147,7 +160,7 @@ fn recorded() -> Vec<(NodeId, Vec<u8>)> {
         let mut pair = Pair::new(direction, true);
         let ask = Request::Ask { peer: TWO, dot: Some(Dot { origin: Origin(2), seq: 1 }) };
         pair.handle(ONE, Input::Request(Token(2), ask));
-        pair.handle(ONE, Input::Request(Token(3), Request::Set { key: b"late", value: b"r" }));
+        pair.set(ONE, &[("late", "r")]);
         for _ in 0..40 {
             let Some((to, frame)) = pair.wire.first().cloned() else { break };
             pair.wire.remove(0);
@@ -546,7 +559,7 @@ fn an_absurd_roster_is_bounded() {
     assert!((MEMBERS_MAX / 2..=MEMBERS_MAX).contains(&known), "{known} members");
     assert!(pair.one.members().all(|(_, member)| member.name.len() <= 256));
     // And it goes on as before.
-    pair.handle(ONE, Input::Request(Token(1), Request::Set { key: b"after", value: b"it" }));
+    pair.set(ONE, &[("after", "it")]);
     pair.handle(ONE, Input::Wake(WallTime(0)));
     assert!(pair.one.reader().contains(b"after", WallTime(0)));
 }

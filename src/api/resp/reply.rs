@@ -12,7 +12,6 @@
 //! Source: the RESP3 specification (antirez, 2018) and Redis 7's `networking.c` (`addReply…`).
 
 use crate::protocol::command::operation::{Answer, score};
-use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::outcome::{Outcome, Token};
 
 /// Enough bytes for a bulk string's length line and its final CRLF.
@@ -79,13 +78,8 @@ impl Replies {
         Self { bytes: buffer, protocol, deferred: Vec::new() }
     }
 
-    /// Reserves the position of a deferred reply to the request with this token. `write` encodes the reply once the
+    /// Reserves the position of a deferred reply to the request with this token. `encode` writes the reply once the
     /// shard answers. Only this reply and the ones after it wait.
-    pub fn later(&mut self, token: Token, write: impl FnOnce(Reply, &mut Self) + Send + 'static) {
-        self.defer(token, |outcome, replies| write(outcome.into(), replies));
-    }
-
-    /// Like `later`, for a callback that takes the task's `Outcome` instead of the public `Reply`.
     pub(super) fn defer(
         &mut self,
         token: Token,

@@ -28,7 +28,7 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
-use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::event::{Event as ShardEvent, Notice};
 use crate::protocol::wire::outcome::Token;
 
 /// What the agent needs for one call: the replica's shard, its output, the time and the state of the node's storage.
@@ -204,7 +204,7 @@ impl ReplicaAgent {
         // this replica.
         if was_emptied_since_creation && is_in_memory && has_had_log {
             let text = "started empty while this node was retired: its old keys are discarded";
-            cx.shard.notify(Notice::Warning(text.to_owned()));
+            cx.output.events.push(ShardEvent::Notice(Notice::Warning(text.to_owned())));
             return ReplicaDisposition::Delete;
         }
         let driver = placement.serving().find(|node| *node == me || self.links.contains_key(node));
@@ -274,7 +274,7 @@ impl ReplicaAgent {
     pub(crate) fn finish(&mut self, cx: &mut ReplicaContext<'_>) -> Vec<Outgoing> {
         self.executor.retry_waiting_batches(cx, &mut self.outbox);
         cx.shard.finish(cx.now, cx.output);
-        self.executor.collect_outcomes(cx.shard, &mut self.outbox);
+        self.executor.collect_outcomes(cx, &mut self.outbox);
         std::mem::take(&mut self.outbox)
     }
 

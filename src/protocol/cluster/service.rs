@@ -130,12 +130,16 @@ impl BatchExecutor {
         }
     }
 
-    /// Takes the finished outcomes of routed calls from the shard, and queues their replies. Now and then it also tells
+    /// Takes the finished outcomes of routed calls from the output, and queues their replies. Now and then it also tells
     /// the senders of unfinished batches that these are still pending, so that they do not time out.
-    pub(super) fn collect_outcomes(&mut self, shard: &mut Shard, outbox: &mut Vec<Outgoing>) {
-        let finished =
-            shard.completed_outcomes().extract_if(.., |(token, _)| token.0 & ROUTED_TOKEN_BIT != 0);
-        for (token, outcome) in finished.collect::<Vec<_>>() {
+    pub(super) fn collect_outcomes(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        outbox: &mut Vec<Outgoing>,
+    ) {
+        let ReplicaContext { shard, output, .. } = cx;
+        let finished = output.outcomes.extract_if(.., |(token, _)| token.0 & ROUTED_TOKEN_BIT != 0);
+        for (token, outcome) in finished {
             if let Some(caller) = self.pending_calls.remove(&token) {
                 // The write was made at another replica, in eventual mode; see `unreceived_writes`.
                 if let Some((stamp, dot)) = outcome.last_write()
@@ -150,7 +154,11 @@ impl BatchExecutor {
         let now = shard.state().now();
         if !self.is_idle() && now.since(self.pending_reported_at) >= REPORT_INTERVAL {
             self.pending_reported_at = now;
-            shard.report_pending(now, self.pending_calls.values().map(|it| (it.node, it.batch_id)));
+            shard.report_pending(
+                now,
+                self.pending_calls.values().map(|it| (it.node, it.batch_id)),
+                output,
+            );
         }
     }
 

@@ -41,7 +41,7 @@ const TAG: u8 = 0xc2;
 
 /// A request to a shard.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Task<'a> {
+pub struct Task<'a> {
     pub(crate) context: Context,
     pub(crate) step: Step<'a>,
 }

@@ -388,7 +388,7 @@ mod tests {
     use crate::protocol::model::id::Origin;
     use crate::protocol::model::time::WallTime;
     use crate::protocol::shard::Shard;
-    use crate::protocol::wire::boundary::{Input, Request};
+    use crate::protocol::wire::boundary::Input;
     use crate::protocol::wire::outcome::Token;
 
     const BEGAN: Time = Time::from_nanos(1_000_000_000);
@@ -411,8 +411,7 @@ mod tests {
     fn submit(shard: &mut Shard, time: Time, name: &str, output: &mut Output) {
         let operation = Operation::Sets(Sets::Add("s".into(), vec![name.as_bytes().into()]));
         let moment = Moment { wall: WallTime(1_000), dice: 0 };
-        let request = Request::Operate { operation: &operation, moment };
-        shard.handle(time, Input::Request(Token::default(), request), output);
+        shard.execute(time, Token::default(), &operation, Some(moment), output);
     }
 
     /// Adds a set member. Returns the messages that are sent at once, and when the held-back ones are due.

@@ -25,10 +25,9 @@ use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::event::{Distrust, Event};
+use crate::protocol::wire::event::{Distrust, Event, Notice};
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::message::RoundId;
-use crate::protocol::wire::notice::Notice;
 
 /// The minimum time between two resyncs of a replica. The same limit applies, separately, to its joins and to its new
 /// incarnations. Without it, two nodes that were started from copies of one directory would supersede each other in a

@@ -431,10 +431,11 @@ impl Collection {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::command::operation::{Expiry, Operation};
     use crate::protocol::model::config::Config;
     use crate::protocol::model::time::WallTime;
     use crate::protocol::shard::Shard;
-    use crate::protocol::wire::boundary::{Input, Request};
+    use crate::protocol::wire::boundary::Input;
     use crate::protocol::wire::message::Envelope;
     use crate::protocol::wire::outcome::Token;
 
@@ -469,14 +470,23 @@ mod tests {
         fn handle(&mut self, node: usize, input: Input<'_>) {
             let mut output = Output::default();
             self.shards[node].handle(self.now, input, &mut output);
+            self.send(node, output);
+        }
+
+        fn execute(&mut self, node: usize, operation: &Operation<'_>) {
+            let mut output = Output::default();
+            self.shards[node].execute(self.now, Token(0), operation, None, &mut output);
+            self.send(node, output);
+        }
+
+        fn send(&mut self, node: usize, output: Output) {
             self.in_flight.extend(output.send.into_iter().map(|send| (1 - node, send.envelope)));
             let is_conflict = |event: &&Event| matches!(event, Event::Conflict(_));
             self.conflicts += output.events.iter().filter(is_conflict).count();
         }
 
         fn set(&mut self, node: usize, value: &[u8]) {
-            let set = Request::Set { key: b"key", value };
-            self.handle(node, Input::Request(Token(0), set));
+            self.execute(node, &Operation::set("key", value, Expiry::None));
         }
 
         fn deliver(&mut self) {
@@ -511,8 +521,7 @@ mod tests {
             nodes.set(0, b"before");
             nodes.deliver();
             nodes.wake(0, 3);
-            let delete = Request::Delete(&[b"key"]);
-            nodes.handle(1, Input::Request(Token(0), delete));
+            nodes.execute(1, &Operation::delete(&[b"key"]));
             nodes.deliver();
             nodes.wake(0, 5);
             let tombstones = [0, 1].map(|node| nodes.shards[node].state().store().tombstones());
@@ -535,8 +544,7 @@ mod tests {
         nodes.set(0, b"before");
         nodes.deliver();
         nodes.wake(0, 3);
-        let delete = Request::Delete(&[b"key"]);
-        nodes.handle(1, Input::Request(Token(0), delete));
+        nodes.execute(1, &Operation::delete(&[b"key"]));
         let delayed_delete: Vec<_> = nodes.in_flight.drain(..).collect();
         // The first of these writes loses to the delete. The second has a greater stamp and wins.
         nodes.set(0, b"meanwhile");

@@ -29,7 +29,7 @@ pub(crate) enum ServiceState {
 /// The variants appear in `/status` and on the wire, so their names and order must not change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Wait {
+pub enum Wait {
     #[error("an operator, because the cluster was recovered without this node")]
     Superseded,
     #[error("a peer to confirm the mode; without one it goes on in a few seconds")]

@@ -36,7 +36,7 @@ use crate::protocol::strong::event::Submission;
 use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Call;
-use crate::protocol::wire::outcome::{Answered, Failure, Outcome, Refusal};
+use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
 use crate::protocol::write::WritePath;
 
 impl Shard {
@@ -47,9 +47,9 @@ impl Shard {
     }
 
     /// Submits a task. Returns its outcome, or `None` if the outcome comes later. It then appears in
-    /// [`Self::completed_outcomes`], under the submission's token.
+    /// [`Output::outcomes`], under the submission's token.
     #[inline]
-    pub(crate) fn submit(
+    pub fn submit(
         &mut self,
         now: Time,
         submission: Submission<'_>,
@@ -86,18 +86,18 @@ impl Shard {
             (Path::Queue | Path::Route, _) => {
                 self.queue(now, submission, output);
                 // The task may have been answered at once.
-                let (_, outcome) = self
-                    .completed_outcomes()
-                    .pop_if(|(answered_token, _)| *answered_token == token)?;
+                let (_, outcome) =
+                    output.outcomes.pop_if(|(answered_token, _)| *answered_token == token)?;
                 Some(self.with_advice(outcome))
             }
         }
     }
 
-    /// Executes a plain `SET` on [`Path::Set`] without building a task. Returns `None` if the replica no longer
+    /// Executes a plain `SET` on `Path::Set` without building a task. The key must not be reserved.
+    /// Returns `None` if the replica no longer
     /// executes requests on its own copy: call [`Self::submit`] then.
     #[inline]
-    pub(crate) fn set(
+    pub fn set(
         &mut self,
         now: Time,
         key: &[u8],
@@ -133,13 +133,7 @@ impl Shard {
         let Submission { token, task, ticket, .. } = submission;
         self.gossip.restore_held_pushes(output);
         if let Step::Wait(wait) = &task.step {
-            self.waiters.add(
-                now,
-                token,
-                task.context.database,
-                wait,
-                self.strong.completed_outcomes(),
-            );
+            self.waiters.add(now, token, task.context.database, wait, &mut output.outcomes);
         } else if task.step.has_script()
             && task.step.is_write()
             && let Some(conflict) = self.roster.script_dialect_conflict(self.wire_level())
@@ -150,24 +144,17 @@ impl Shard {
             // that forwarded the task knows whether there was an earlier one.
             let failure =
                 ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketNotApplied);
-            self.completed_outcomes().push((token, Outcome::failed(failure)));
+            output.outcomes.push((token, Outcome::failed(failure)));
         } else {
             self.run_strong(now, StrongInput::Task(submission), output);
         }
-    }
-
-    /// Returns the outcomes of queued tasks. The caller takes them after [`Self::finish`], and delivers them together
-    /// with the output's replies.
-    pub(crate) fn completed_outcomes(&mut self) -> &mut Answered {
-        self.strong.completed_outcomes()
     }
 
     /// Adds advice to an out-of-memory error if this replica has tombstones or expired keys, and a member is down. That
     /// member may be what keeps them from being freed.
     #[inline]
     fn with_advice(&self, outcome: Outcome) -> Outcome {
-        if let Err(full @ (Failure::OutOfMemory | Failure::Refused(Refusal::OutOfMemory))) =
-            &outcome.answer
+        if let Err(full @ Failure::Refused(Refusal::OutOfMemory)) = &outcome.answer
             && (self.state.store().tombstones() > 0 || self.expiry.has_expired_keys(&self.state))
             && let Some(advice) = self.roster.absence_advice(&self.state, &self.gossip)
         {
@@ -177,9 +164,8 @@ impl Shard {
     }
 
     /// Wakes the blocked clients whose commands can succeed now.
-    pub(super) fn wake_ready_waiters(&mut self, now: Time) {
-        let outcomes = self.strong.completed_outcomes();
-        self.waiters.poll(self.state.store(), now, self.state.wall(), outcomes);
+    pub(super) fn wake_ready_waiters(&mut self, now: Time, output: &mut Output) {
+        self.waiters.poll(self.state.store(), now, self.state.wall(), &mut output.outcomes);
     }
 
     /// Updates this replica with the node's memory limit, eviction policy and usage. `own_usage` is this replica's part
@@ -336,15 +322,9 @@ impl Shard {
         }
     }
 
-    /// Sets whether to collect keys for [`Self::take_touched`].
+    /// Sets whether to list keys in [`Output::touched`].
     pub(crate) fn track_touched(&mut self, is_enabled: bool) {
         self.state.track_touched(is_enabled);
-    }
-
-    /// Returns the keys that cells were merged into since the last call, whether or not the merge emitted an event.
-    #[inline]
-    pub(crate) fn take_touched(&mut self) -> Vec<Key> {
-        self.state.take_touched()
     }
 
     /// Every key that the shard has reported as expired had a deadline at or before the returned time, which is the

@@ -13,8 +13,8 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::peer_clocks::Readings;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::Notice;
 use crate::protocol::wire::member::Handshake;
-use crate::protocol::wire::notice::Notice;
 
 /// The age at which a reading is renewed. Drift and the brief pauses of a virtual machine affect both of a node's
 /// clocks, so they never look like a step. An unsynchronized clock drifts by under a second in this time.

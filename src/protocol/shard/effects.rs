@@ -18,7 +18,6 @@ impl Shard {
         for effect in strong.handle(Env { now, writer, startup: startup.as_ref(), output }, input) {
             self.apply_effect(now, effect, output);
         }
-        self.reply_to_pending(output);
     }
 
     fn apply_effect(&mut self, now: Time, effect: Effect, output: &mut Output) {

@@ -13,11 +13,9 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::{DiskUse, Replicated};
-use crate::protocol::store::LossReport;
 use crate::protocol::strong::event::StrongInput;
-use crate::protocol::transfer::{Packet, ShardTransfers, Transfers};
+use crate::protocol::transfer::{ShardTransfers, Transfers};
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::notice::Notice;
 
 impl Shard {
     /// The data, with its version vector and clocks.
@@ -94,14 +92,9 @@ impl Shard {
         self.gossip.use_overlay(overlay);
     }
 
-    /// Makes this shard send large values through the node's `transfers`. The caller must then send
-    /// [`Self::take_packets`] with each output.
+    /// Makes this shard send large values through the node's `transfers`, as [`Output::packets`].
     pub(crate) fn use_transfers(&mut self, transfers: &Transfers) {
         *self.state.transfers_mut() = ShardTransfers::new(transfers, self.config().shard);
-    }
-
-    pub(crate) fn take_packets(&mut self) -> Vec<Packet> {
-        self.state.transfers_mut().take_packets()
     }
 
     /// Tells peers that the batches of calls which they have routed to this replica are still waiting here, so that
@@ -110,8 +103,10 @@ impl Shard {
         &mut self,
         now: Time,
         batches: impl Iterator<Item = (NodeId, u64)>,
+        output: &mut Output,
     ) {
         self.state.transfers_mut().report_pending(now, batches);
+        self.state.transfers_mut().drain_packets(&mut output.packets);
     }
 
     /// Says that the tasks submitted from now on come from another client. Strong mode keeps the order of one client's
@@ -174,25 +169,9 @@ impl Shard {
         self.state.set_now(now);
     }
 
-    pub(crate) fn notify(&mut self, notice: Notice) {
-        self.state.notify(notice);
-    }
-
-    /// Makes the store keep a record of each write that loses a conflict. The caller must then call
-    /// [`Self::take_losses`] with each output.
+    /// Makes the store keep a record of each write that loses a conflict, for [`Output::losses`].
     pub(crate) fn enable_loss_records(&mut self) {
         self.state.store_mut().enable_loss_records();
-    }
-
-    #[inline]
-    pub(crate) fn take_losses(&mut self) -> Option<LossReport> {
-        let now = self.state.wall();
-        self.state.store_mut().take_losses(now)
-    }
-
-    /// Takes the messages for the operator, which the caller logs.
-    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
-        self.state.take_notices()
     }
 
     /// Adopts a wire level that was decided outside this shard.

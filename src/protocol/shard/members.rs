@@ -16,11 +16,11 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::wire::boundary::{Output, Reply};
 use crate::protocol::wire::declaration::Declaration;
-use crate::protocol::wire::event::Event;
+use crate::protocol::wire::event::{Event, Notice};
 use crate::protocol::wire::level::Levels;
 use crate::protocol::wire::member::{Member, State};
 use crate::protocol::wire::message::Message;
-use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::outcome::Failure;
 
 impl Shard {
     /// The members of the roster.
@@ -103,13 +103,13 @@ impl Shard {
         let levels = if is_own { self.state.level().declared() } else { self.roster.levels(node) };
         let cell = entry_cell(&self.state, node, &member, declaration.as_ref().zip(Some(levels)));
         let Some((stamp, dot)) = self.writer().write_internal(now, [cell], output) else {
-            return Reply::Exhausted;
+            return Reply::Failed(Failure::Exhausted);
         };
         if is_own {
             self.roster.record_own_entry(dot);
         }
         output.events.push(Event::Enrolled { node, state, dot });
-        Reply::Written { stamp, dot, changed: 0 }
+        Reply::Written(stamp)
     }
 
     /// Writes this node's own entry.
@@ -134,7 +134,7 @@ impl Shard {
                 let has_backlog = may_return && self.backlog.limit(&self.state) > 0;
                 self.write_roster_entry(now, node, member, has_backlog, output)
             }
-            _ => Reply::Unknown,
+            _ => Reply::NoSuchMember,
         }
     }
 

@@ -1,17 +1,16 @@
 //! A shard: the whole protocol as one state machine without I/O.
 //!
-//! `Shard::submit` takes a client's task, and [`Shard::handle`] any other input. Both add the work for the caller to an
+//! [`Shard::submit`] takes a client's task, and [`Shard::handle`] any other input. Both add the work for the caller to an
 //! [`Output`], and [`Shard::finish`] completes that. Many inputs may share one output, and so one push and one sync.
 //! Time and randomness are passed in, so the server and the simulator run the same code, and a run can be replayed.
 //!
-//! The shard owns the replicated state and the components, and routes between them. `clients` handles tasks, and
-//! `compat` the public API's requests on keys. `replication` handles deltas and full copies, `handshake` new links, and
-//! `members` the roster. `upkeep` runs collection, expiry and folding, `clocks` compares the peers' clocks, and
-//! `effects` serves strong mode.
+//! The shard owns the replicated state and the components, and routes between them. `clients` handles tasks,
+//! `replication` deltas and full copies, `handshake` new links, and `members` the roster. `upkeep` runs collection,
+//! expiry and folding, `clocks` compares the peers' clocks, and `effects` serves strong mode.
 //!
 //! After an input the shard runs its *follow-ups*: each component reacts to what the input has changed, for example by
-//! scheduling a timer or waking a blocked client. After tasks and requests on keys, the follow-ups run only in
-//! `finish`, once for all of them.
+//! scheduling a timer or waking a blocked client. After tasks, the follow-ups run only in `finish`, once for all of
+//! them.
 //!
 //! If `Config::roster` is off, a shard has no member list and no handshakes, and gossips with any peer.
 //!
@@ -57,12 +56,14 @@ use crate::protocol::wire::outcome::{Refusal, Token};
 use crate::protocol::wire::record::Append;
 use crate::protocol::write::WritePath;
 
+pub use crate::protocol::command::task::Task;
+pub use crate::protocol::strong::event::Submission;
+
 #[cfg(test)]
 pub(crate) use crate::protocol::state::InjectedBug;
 
 mod clients;
 mod clocks;
-mod compat;
 pub(crate) mod copies;
 pub(crate) mod cutting;
 mod effects;
@@ -97,8 +98,6 @@ pub struct Shard {
     waiters: Waiters,
     /// The steps that take a starting node to full membership. `None` until `launch` is called.
     startup: Option<Startup>,
-    /// The public API's requests on keys whose replies come later.
-    pending_requests: compat::PendingRequests,
     /// Whether tasks have run since the last call of `run_follow_ups`.
     needs_follow_up: bool,
 }
@@ -131,7 +130,6 @@ impl Shard {
             sweep: Sweep::default(),
             waiters: Waiters::default(),
             startup: None,
-            pending_requests: compat::PendingRequests::new(),
             needs_follow_up: false,
         };
 
@@ -227,10 +225,10 @@ impl Shard {
         if self.halt_reason().is_some() {
             // The log is unreadable, so the shard refuses all requests until the next start.
             if let Input::Request(token, _) = input {
-                output.reply.push((token, Reply::Refused(Refusal::NoQuorum)));
+                output.reply.push((token, Reply::Failed(Refusal::NoQuorum.into())));
             }
             self.run_strong(now, StrongInput::Advance, output);
-            self.waiters.release_all(self.strong.completed_outcomes());
+            self.waiters.release_all(&mut output.outcomes);
 
             output.wake = self.next_wake();
             return;
@@ -239,10 +237,6 @@ impl Shard {
             Input::Request(token, request) => {
                 let reply = self.handle_request(now, token, request, output);
                 output.reply.extend(reply.map(|reply| (token, reply)));
-                if request.is_about_keys() {
-                    // `finish` runs the follow-ups once for a whole batch of these.
-                    return;
-                }
             }
             Input::Message(peer, envelope) => self.receive(now, peer, envelope, output),
             Input::PeerUp(peer, round_trip) => self.peer_up(now, peer, round_trip, output),
@@ -304,7 +298,6 @@ impl Shard {
                 self.run_strong(now, StrongInput::Switch(token, order), output);
                 return None;
             }
-            key_request => return self.submit_request(now, token, key_request, output),
         })
     }
 
@@ -332,7 +325,7 @@ impl Shard {
         self.retry_evictions(now, output);
         self.sweep_flushed_keys(now, output);
         self.state.store_mut().free_garbage();
-        self.wake_ready_waiters(now);
+        self.wake_ready_waiters(now, output);
         self.gossip.advance_lag(&self.state, now);
         self.record_catch_up(output);
         self.publish_state();
@@ -349,10 +342,11 @@ impl Shard {
             self.run_strong(now, StrongInput::Flush, output);
         }
         if self.waiters.has_changes() && self.halt_reason().is_none() {
-            self.wake_ready_waiters(now);
+            self.wake_ready_waiters(now, output);
         }
         self.gossip.dot_queries.confirm_arrivals(&self.state, output);
         self.gossip.hold_back_pushes(now, output);
+        self.state.drain_into(output);
         // This output may confirm that the replica is fenced for a switch to strong mode. From then on, readers without
         // the shard's lock must not answer from local data. They go by the published state, so publish it before the
         // caller sends anything.

@@ -519,6 +519,7 @@ impl Recovery {
 
 #[cfg(test)]
 mod tests {
+    use crate::protocol::command::operation::Operation;
     use proptest::prelude::*;
 
     use super::*;
@@ -529,7 +530,7 @@ mod tests {
     use crate::protocol::model::time::WallTime;
     use crate::protocol::store::Cursor;
     use crate::protocol::store::wins_tie_break;
-    use crate::protocol::wire::boundary::{Input, Output, Request};
+    use crate::protocol::wire::boundary::{Input, Output};
     use crate::protocol::wire::outcome::Token;
 
     impl Recovery {
@@ -552,12 +553,11 @@ mod tests {
         let mut output = Output::default();
         for (key, delete) in steps {
             let key = &[*key % 8][..];
-            let request = if *delete {
-                Request::Delete(&[key])
+            if *delete {
+                shard.execute(Time::START, Token(0), &Operation::delete(&[key]), None, &mut output);
             } else {
-                Request::Set { key, value: &[*key.first().unwrap(); 5] }
-            };
-            shard.handle(Time::START, Input::Request(Token(0), request), &mut output);
+                shard.execute_set(key, &[key[0]; 5], &mut output);
+            }
             records.append(&mut output.append.records);
             output.clear();
         }
@@ -657,7 +657,7 @@ mod tests {
         let value = vec![5; 1 << 20];
         let keys: Vec<_> = (0..12u8).map(|key| [key]).collect();
         let pairs: Vec<_> = keys.iter().map(|key| (&key[..], &value[..])).collect();
-        shard.handle(Time::START, Input::Request(Token(1), Request::SetAll(&pairs)), &mut output);
+        shard.execute(Time::START, Token(1), &Operation::set_all(&pairs), None, &mut output);
         shard.execute_set(b"after", b"1", &mut output);
         let pieces: Vec<_> = output.append.pieces().collect();
         assert!(pieces.len() > 2 && pieces.iter().all(|piece| piece.len() < 6 << 20));

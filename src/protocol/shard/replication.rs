@@ -23,9 +23,8 @@ use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
-use crate::protocol::wire::event::Distrust;
+use crate::protocol::wire::event::{Distrust, Notice};
 use crate::protocol::wire::message::{Interest, RoundId};
-use crate::protocol::wire::notice::Notice;
 
 impl Shard {
     /// Whether to answer a peer's digest with a delta. The answer is no if the peer is a voter that lacks only writes

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::protocol::command::operation::{Argument, End, Lists, Moment, Operation};
+use crate::protocol::command::operation::{
+    Answer, Argument, End, Expiry as Ttl, Lists, Moment, Operation,
+};
 use crate::protocol::gossip::delta::{Captured, Chunk, Load};
 use crate::protocol::lifecycle::roster::State;
 use crate::protocol::model::cell::Write;
@@ -23,10 +25,26 @@ use crate::protocol::wire::event::Event;
 use crate::protocol::wire::event::ProtocolViolation;
 use crate::protocol::wire::message::Interest;
 use crate::protocol::wire::message::RoundId;
-use crate::protocol::wire::outcome::Token;
+use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 use std::collections::VecDeque;
 
 impl Shard {
+    /// Submits an operation, by default at the shard's wall time. Even an immediate outcome goes into the output.
+    pub(crate) fn execute(
+        &mut self,
+        now: Time,
+        token: Token,
+        operation: &Operation<'_>,
+        moment: Option<Moment>,
+        output: &mut Output,
+    ) {
+        self.set_now(now);
+        let moment = moment.unwrap_or(Moment { wall: self.state.wall(), dice: 0 });
+        let outcome =
+            self.submit(now, Submission::new(token, &operation.clone().into(), moment), output);
+        output.outcomes.extend(outcome.map(|outcome| (token, outcome)));
+    }
+
     /// Executes a client's `SET` at `Time::START`.
     pub(in crate::protocol) fn execute_set(
         &mut self,
@@ -34,7 +52,7 @@ impl Shard {
         value: &[u8],
         output: &mut Output,
     ) {
-        self.handle(Time::START, Input::Request(Token(0), Request::Set { key, value }), output);
+        self.execute(Time::START, Token(0), &Operation::set(key, value, Ttl::None), None, output);
     }
 }
 
@@ -87,12 +105,25 @@ impl Cluster {
         cluster
     }
 
-    /// Gives one input to a shard, and queues the messages that it sends. Returns its first reply, if any.
+    /// Gives one input to a shard, and queues the messages that it sends. Returns its reply, if any.
     fn handle(&mut self, index: usize, input: Input<'_>) -> Option<Reply> {
         let mut output = Output::default();
         self.shards[index].handle(self.now, input, &mut output);
+        self.send(index, &mut output);
+        output.reply.pop().map(|(_, reply)| reply)
+    }
+
+    /// Executes an operation, and queues the messages that it causes.
+    fn execute(&mut self, index: usize, operation: &Operation<'_>) -> Outcome {
+        let mut output = Output::default();
+        self.shards[index].execute(self.now, Token(0), operation, None, &mut output);
+        self.send(index, &mut output);
+        output.outcomes.pop().unwrap().1
+    }
+
+    fn send(&mut self, index: usize, output: &mut Output) {
         let from = self.shards[index].state.config().node;
-        for send in output.send {
+        for send in output.send.drain(..) {
             let frame = codec::encode(&send.envelope);
             for to in send.to.iter() {
                 if let Lane::Exchange { round, last } = send.lane {
@@ -102,16 +133,11 @@ impl Cluster {
                 self.in_flight.push_back((from, *to, frame.clone()));
             }
         }
-        self.events.extend(output.events);
-        output.reply.first().map(|(_, reply)| reply.clone())
+        self.events.append(&mut output.events);
     }
 
     fn set(&mut self, index: usize, key: &str, value: &str) -> Stamp {
-        let (key, value) = (key.as_bytes(), value.as_bytes());
-        match self.handle(index, Input::Request(Token(0), Request::Set { key, value })) {
-            Some(Reply::Written { stamp, .. }) => stamp,
-            other => panic!("not written: {other:?}"),
-        }
+        self.execute(index, &Operation::set(key, value, Ttl::None)).last_write().unwrap().0
     }
 
     fn deliver(&mut self) {
@@ -265,22 +291,24 @@ fn a_runaway_stamp_is_refused_and_its_sender_quarantined() {
     assert_eq!(cluster.value(0, "other"), None, "no further write of the peer is accepted");
 }
 
-/// `SetAll` writes a repeated key only once, and `Delete` skips repeated and absent keys. The two requests therefore
+/// `MSET` writes a repeated key only once, and `DEL` skips repeated and absent keys. The two requests therefore
 /// use three dots in total.
 #[test]
 fn set_all_and_delete_are_one_write_each() {
     let mut cluster = Cluster::new(2, |_| ());
     let pairs: [(&[u8], &[u8]); 3] = [(b"a", b"1"), (b"b", b"2"), (b"a", b"3")];
-    cluster.handle(0, Input::Request(Token(1), Request::SetAll(&pairs)));
+    cluster.execute(0, &Operation::set_all(&pairs));
     let keys: [&[u8]; 3] = [b"a", b"a", b"nothing"];
-    let reply = cluster.handle(0, Input::Request(Token(2), Request::Delete(&keys)));
-    assert!(matches!(reply, Some(Reply::Written { changed: 1, dot: Dot { seq: 3, .. }, .. })));
+    let outcome = cluster.execute(0, &Operation::delete(&keys));
+    assert_eq!((outcome.last_write().unwrap().1.seq, outcome.answer), (3, Ok(Answer::Integer(1))));
     cluster.deliver();
     assert!(cluster.is_converged());
     assert_eq!((cluster.value(1, "a"), cluster.value(1, "b").as_deref()), (None, Some("2")));
     let keys: [&[u8]; 1] = [b"a"];
-    let reply = cluster.handle(1, Input::Request(Token(3), Request::Delete(&keys)));
-    assert_eq!(reply, Some(Reply::Nothing));
+    assert_eq!(
+        cluster.execute(1, &Operation::delete(&keys)),
+        Outcome::answered(Answer::Integer(0))
+    );
 }
 
 #[test]
@@ -524,14 +552,13 @@ fn a_write_too_large_for_peers_is_refused_locally() {
     let long = vec![b'x'; KEY_BYTES_MAX + 1];
     let value = vec![0; WRITE_BYTES_MAX / 2];
     let pairs: [(&[u8], &[u8]); 2] = [(b"a", &value), (b"b", &value)];
-    let requests = [Request::Set { key: &long, value: b"v" }, Request::SetAll(&pairs)];
-    for request in requests {
-        let reply = cluster.handle(0, Input::Request(Token(0), request));
-        assert_eq!(reply, Some(Reply::TooLarge));
+    for operation in [Operation::set(&long[..], "v", Ttl::None), Operation::set_all(&pairs)] {
+        let outcome = cluster.execute(0, &operation);
+        assert!(matches!(outcome.answer, Err(Failure::TooLarge { .. })), "{outcome:?}");
     }
     assert!(cluster.shards[0].vector().is_empty() && cluster.sent_kinds.is_empty());
     cluster.set(0, &"k".repeat(KEY_BYTES_MAX), "v");
-    cluster.handle(0, Input::Request(Token(0), Request::SetAll(&pairs[..1])));
+    cluster.execute(0, &Operation::set_all(&pairs[..1]));
     cluster.deliver();
     assert!(cluster.is_converged() && cluster.shards[1].store().keys_live() == 2);
 }
@@ -718,30 +745,22 @@ fn a_stalled_sender_does_not_block_catch_up() {
     assert_eq!(cluster.shards[0].state.counters().writes_remote, 1_000);
 }
 
-/// `Request::Push` with several elements gives the same list and reply as single pushes. If there is no list yet, or
-/// one element is too long, it pushes none. `clusters[0]` gets the single pushes, and `clusters[1]` the combined ones.
+/// A push of several elements gives the same list and answer as single pushes. If one element is too long, it pushes
+/// none. `clusters[0]` gets the single pushes, and `clusters[1]` the combined ones.
 #[test]
 fn elements_pushed_at_once_give_the_same_list_as_single_pushes() {
     let mut clusters = [0, 1].map(|_| Cluster::new(2, |config| config.value_bytes_max = 9));
     let (key, moment) = (Argument(b"l"), Moment { wall: WallTime(50), dice: 0 });
-    // With `present`, this would be `LPUSHX` or `RPUSHX`.
-    let push = |end, element| Lists::Push { key, elements: vec![element], end, present: false };
-    let operate = |cluster: &mut Cluster, push| {
-        let operation = &Operation::Lists(push);
-        cluster.handle(0, Input::Request(Token(0), Request::Operate { operation, moment }))
+    let push = |cluster: &mut Cluster, end, elements: &[&str]| {
+        let elements = elements.iter().map(|it| Argument::from(*it)).collect();
+        cluster.execute(0, &Operation::Lists(Lists::Push { key, elements, end, present: false }))
     };
     for end in [End::Right, End::Left, End::Right] {
-        let at_once =
-            |elements| Input::Request(Token(0), Request::Push { key, elements, end, moment });
-        let elements = ["a", "b", "c", "d"].map(Argument::from);
-        if clusters[1].shards[0].state.store().cells() == 0 {
-            assert_eq!(clusters[1].handle(0, at_once(&elements)), Some(Reply::Nothing));
-            clusters.iter_mut().for_each(|cluster| drop(operate(cluster, push(end, "e".into()))));
-        }
-        let too_long = ["f", "0123456789"].map(Argument::from);
-        assert_eq!(clusters[1].handle(0, at_once(&too_long)), Some(Reply::TooLarge));
-        let last = elements.map(|element| operate(&mut clusters[0], push(end, element)));
-        assert_eq!(clusters[1].handle(0, at_once(&elements)), last[3]);
+        let too_long = push(&mut clusters[1], end, &["f", "0123456789"]);
+        assert!(matches!(too_long.answer, Err(Failure::TooLarge { .. })), "{too_long:?}");
+        let elements = ["a", "b", "c", "d"];
+        let [.., last] = elements.map(|element| push(&mut clusters[0], end, &[element]));
+        assert_eq!(push(&mut clusters[1], end, &elements).answer, last.answer);
         clusters.iter_mut().for_each(Cluster::deliver);
         // Reads the whole list at one node of one cluster. `look` executes an operation without changing the store.
         let list = |index: usize, node: usize| {
@@ -754,10 +773,10 @@ fn elements_pushed_at_once_give_the_same_list_as_single_pushes() {
         };
         assert_eq!([list(1, 0), list(1, 1)], [list(0, 0), list(0, 0)]);
     }
-    // A separate check, that readers see `SetAll` as atomic. `undivided` runs a read, and returns `None` if a write of
+    // A separate check, that readers see `MSET` as atomic. `undivided` runs a read, and returns `None` if a write of
     // several cells overlapped with it. Here that write happens inside the read.
     let pairs: [(&[u8], &[u8]); 2] = [(b"a", b"1"), (b"b", b"2")];
     let reader = clusters[1].shards[0].reader();
-    let set = Input::Request(Token(0), Request::SetAll(&pairs));
-    assert_eq!(reader.undivided(|_| clusters[1].handle(0, set)), None, "the write is atomic");
+    let set = Operation::set_all(&pairs);
+    assert_eq!(reader.undivided(|_| clusters[1].execute(0, &set)), None, "the write is atomic");
 }

@@ -23,8 +23,8 @@ use crate::protocol::strong::CLOCK_JUMP_MILLISECONDS_MIN;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::Notice;
 use crate::protocol::wire::ledger::Call;
-use crate::protocol::wire::notice::Notice;
 
 impl Shard {
     /// Records a wall-clock reading. If it is far from the time that the previous reading predicts, the clock has

@@ -23,7 +23,7 @@ impl Replicated {
 
     /// Starts or stops listing the touched keys. If listing is already on, the keys listed so far are kept.
     pub(crate) fn track_touched(&mut self, enabled: bool) {
-        self.touched_keys = enabled.then(|| self.take_touched());
+        self.touched_keys = enabled.then(|| self.touched_keys.take().unwrap_or_default());
     }
 
     /// Lists `key` as touched, unless listing is off or it is already the last key in the list. A watch cannot use
@@ -33,12 +33,6 @@ impl Replicated {
         if let Some(touched) = self.touched_keys.as_mut().filter(|it| it.last() != Some(key)) {
             touched.push(key.clone());
         }
-    }
-
-    /// Returns the keys that were touched since the last call.
-    #[inline]
-    pub(crate) fn take_touched(&mut self) -> Vec<Key> {
-        self.touched_keys.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Emits the events for a write to `key`: `change` if there is one, and then `del` if the key is gone and `change`

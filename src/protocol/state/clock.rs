@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::Replicated;
 use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::time::{Time, WallTime};
-use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::event::Notice;
 
 /// How far a node's physical time may be from the cluster's: far more than NTP leaves on a LAN.
 pub const DRIFT_MAX: Duration = Duration::from_millis(500);

@@ -47,10 +47,10 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::{Intervals, VersionVector};
 use crate::protocol::store::{Fingerprint, Store};
 use crate::protocol::transfer::ShardTransfers;
-use crate::protocol::wire::boundary::{Counters, Output, Sender};
+use crate::protocol::wire::boundary::{Counters, Output, Sender, move_all};
 use crate::protocol::wire::chunk::Captured;
+use crate::protocol::wire::event::{Event, Notice};
 use crate::protocol::wire::level::{ClusterLevel, Levels};
-use crate::protocol::wire::notice::Notice;
 use arrivals::Arrivals;
 use clock::HybridClock;
 use durable::DurableDots;
@@ -430,9 +430,19 @@ impl Replicated {
         }
     }
 
-    /// Takes the queued notices, oldest first.
-    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
-        std::mem::take(&mut self.notices)
+    /// Moves to `output` what components have queued here since the last call.
+    #[inline]
+    pub(crate) fn drain_into(&mut self, output: &mut Output) {
+        self.transfers.drain_packets(&mut output.packets);
+        if !self.notices.is_empty() {
+            output.events.extend(self.notices.drain(..).map(Event::Notice));
+        }
+        if let Some(touched) = &mut self.touched_keys {
+            move_all(touched, &mut output.touched);
+        }
+        if let Some(report) = self.store.take_losses(self.wall()) {
+            output.losses.push(report);
+        }
     }
 
     /// Makes a stamp from a backup file comparable with this cluster's stamps. A stamp from an unknown origin or a
@@ -491,6 +501,5 @@ pub(crate) fn add_superseded_dots(
     new_dots
 }
 
-/// How many notices may wait. The server takes them after every input, but other code that drives a shard may never do
-/// so.
+/// How many notices may wait for `Shard::finish`.
 const NOTICES_MAX: usize = 64;

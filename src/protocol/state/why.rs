@@ -198,7 +198,7 @@ mod tests {
     use super::*;
     use crate::protocol::model::config::Config;
     use crate::protocol::shard::Shard;
-    use crate::protocol::wire::boundary::{Input, Lane, Output, Reply};
+    use crate::protocol::wire::boundary::{Input, Lane, Output};
 
     /// Creates the shard of node `number` (1 or 2), which has received nothing from its peer yet.
     fn shard(number: u64) -> Shard {
@@ -218,10 +218,7 @@ mod tests {
         let mut output = Output::default();
         shard.execute_set(b"k", value, &mut output);
         let push = output.send.into_iter().find(|send| send.lane == Lane::Push).unwrap().envelope;
-        match output.reply.first() {
-            Some((_, Reply::Written { stamp, .. })) => (*stamp, push),
-            other => panic!("not written: {other:?}"),
-        }
+        (output.outcomes[0].1.last_write().unwrap().0, push)
     }
 
     /// The loser of two concurrent writes is reported with its writer, the winner and the age of the conflict. A write

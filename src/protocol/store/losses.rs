@@ -44,7 +44,7 @@ pub(super) struct Losses {
 }
 
 /// What [`Store::take_losses`] returns.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct LossReport {
     /// Each record, and whether this node must also report it in its message log. Normally only the node that wrote the
     /// loser does. If the loser is still stored but hidden, this node does too, because it may be the only one to
@@ -136,7 +136,7 @@ fn side(field: &[u8], cell: &Cell) -> Side {
 }
 
 impl Store {
-    /// Turns on conflict recording. The caller must [take](Self::take_losses) the records after each input.
+    /// Turns on conflict recording. The shard then [takes](Self::take_losses) the records for each output.
     pub(in crate::protocol) fn enable_loss_records(&mut self) {
         self.indexes.losses.is_recording = true;
     }

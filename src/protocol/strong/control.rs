@@ -10,8 +10,8 @@ use crate::protocol::strong::log::Log;
 use crate::protocol::strong::mode::Switch;
 use crate::protocol::strong::voters::Voters;
 use crate::protocol::strong::{mode, voters};
+use crate::protocol::wire::event::Notice;
 use crate::protocol::wire::ledger::{Entry, Phase};
-use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// The state of the changes that are in progress. Once a change is decided, its result is in the hard state.

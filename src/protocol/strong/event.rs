@@ -147,7 +147,7 @@ pub(crate) enum Effect {
 /// A client's task. In a partitioned cluster it may come from a *router*, the part of the client's node that picks a
 /// replica for it.
 #[derive(Clone, Copy)]
-pub(crate) struct Submission<'a> {
+pub struct Submission<'a> {
     /// Identifies the task's outcome.
     pub(crate) token: Token,
     pub(crate) task: &'a Task<'a>,
@@ -167,8 +167,9 @@ pub(crate) struct Submission<'a> {
 }
 
 impl<'a> Submission<'a> {
+    /// Returns the submission of a task that a client of this node has sent.
     #[inline]
-    pub(crate) fn new(token: Token, task: &'a Task<'a>, moment: Moment) -> Self {
+    pub fn new(token: Token, task: &'a Task<'a>, moment: Moment) -> Self {
         Self {
             token,
             task,

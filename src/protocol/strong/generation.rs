@@ -24,10 +24,10 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::context::{Context, View};
 use crate::protocol::strong::history::Relation;
+use crate::protocol::wire::event::Notice;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::lineage::{Generation, Kind, Lineage};
-use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::record::Append;
 use recover::epoch_after;
 

@@ -88,6 +88,7 @@ impl Strong {
             handler.log.send_decisions(handler.state, now, handler.output);
             handler.effects.dedup();
         }
+        handler.requests.drain_outcomes(handler.output);
         handler.effects
     }
 }

@@ -71,7 +71,6 @@ use crate::protocol::strong::control::Control;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
-use crate::protocol::wire::outcome::Answered;
 use requests::Requests;
 
 // Among the released names, `Knows` is the strong-mode part of a handshake, and `Start` the mode in which a new cluster
@@ -134,11 +133,6 @@ impl Strong {
     /// Marks a replica that has lost the record of its mode; see `mode::first_peer`.
     pub(crate) fn forget_mode(&mut self, epoch_if_alone: Epoch) {
         self.control.switch.forget_mode(epoch_if_alone);
-    }
-
-    /// The outcomes that the shard's caller has yet to take.
-    pub(crate) fn completed_outcomes(&mut self) -> &mut Answered {
-        self.requests.completed_outcomes()
     }
 
     /// Durably records whether this member has begun a long catch-up and is still far behind.

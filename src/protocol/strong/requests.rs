@@ -49,7 +49,7 @@ use crate::protocol::model::version::Intervals;
 use crate::protocol::model::{doubt, slack};
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::late::LateBatch;
-use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::boundary::{Output, move_all};
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, Phase};
@@ -209,7 +209,7 @@ pub(crate) struct Requests {
     peer_outcomes: BTreeMap<NodeId, Vec<(u64, Relayed)>>,
     /// When this voter last told the forwarding members which of their requests are still waiting here.
     pending_reported_at: Time,
-    /// The outcomes for this node's own clients.
+    /// The outcomes for this node's own clients, until the current input has been handled.
     completed_outcomes: Answered,
     /// The numbers of the requests that each member has forwarded under its present origin, to drop duplicates.
     received_numbers: BTreeMap<NodeId, (Origin, ReceivedNumbers)>,
@@ -453,9 +453,10 @@ impl Requests {
         self.late_outcome.take()
     }
 
-    /// The outcomes that the shard's caller has yet to take.
-    pub(crate) fn completed_outcomes(&mut self) -> &mut Answered {
-        &mut self.completed_outcomes
+    /// Moves the outcomes for this node's own clients to `output`.
+    #[inline]
+    pub(crate) fn drain_outcomes(&mut self, output: &mut Output) {
+        move_all(&mut self.completed_outcomes, &mut output.outcomes);
     }
 
     /// A deliberate bug for tests: replies to writes before they are decided.

@@ -27,7 +27,6 @@ mod linking_tests;
 mod operator_tests;
 mod orphans_tests;
 mod recover_tests;
-mod released_tests;
 mod requests_tests;
 mod resync_tests;
 mod service_tests;
@@ -57,10 +56,10 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::context::View;
 use crate::protocol::strong::event::{Sender, StrongInput};
-use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
+use crate::protocol::wire::boundary::{Input, Output, Request};
 use crate::protocol::wire::ledger::Entry;
 use crate::protocol::wire::message::Message;
-use crate::protocol::wire::outcome::Token;
+use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 use cluster_tests::{
     Cluster, TestDelivery, default_config, strong_with_voters, three_voters_without_push,
 };
@@ -141,7 +140,7 @@ fn a_minority_may_fail() {
     }
     cluster.stop(0);
     cluster.stop(1);
-    assert_eq!(cluster.try_write(2, "a", "alone"), Reply::Refused(Refusal::NoQuorum));
+    assert_eq!(cluster.try_write(2, "a", "alone"), Outcome::failed(Refusal::NoQuorum));
     cluster.start(0);
     assert_eq!(cluster.read(2, "a").as_deref(), Some("8"));
 }
@@ -273,6 +272,13 @@ fn five_voters_survive_any_two_failures() {
         assert_eq!(cluster.read(other, "note"), Some(text.clone()));
         cluster.start(one);
         assert_eq!(cluster.read(one, "note"), Some(text));
+    }
+}
+
+impl Outcome {
+    /// Whether the task has succeeded and written cells.
+    fn is_written(&self) -> bool {
+        !self.is_error() && !self.written.is_empty()
     }
 }
 

@@ -52,7 +52,7 @@ use crate::lock::Mutex;
 use crate::protocol::model::estimate::LoadDetector;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
-use crate::protocol::wire::boundary::Lane;
+use crate::protocol::wire::boundary::{Lane, Packet};
 use crate::protocol::wire::message::RoundId;
 use activity::Activity;
 use cache::{Cache, Part, PartName};
@@ -108,14 +108,6 @@ pub(crate) struct LinkProperties {
     /// Whether the link crosses the network straight to the peer: it is not relayed, and the peer is on another
     /// machine. Only such links use stripes.
     pub(crate) is_direct: bool,
-}
-
-/// A frame to send.
-#[derive(Debug)]
-pub(crate) struct Packet {
-    pub(crate) to: NodeId,
-    pub(crate) lane: Lane,
-    pub(crate) bytes: Bytes,
 }
 
 /// The actions that the caller must carry out, in field order.

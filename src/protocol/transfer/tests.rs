@@ -128,6 +128,12 @@ fn message(number: usize, values: &[Bytes]) -> Bytes {
     msgpack::encode(&(number, values, "end")).into()
 }
 
+fn take_packets(shard: &mut ShardTransfers) -> Vec<Packet> {
+    let mut packets = Vec::new();
+    shard.drain_packets(&mut packets);
+    packets
+}
+
 #[test]
 fn a_value_offered_by_several_peers_is_sent_once_even_if_its_source_freezes() {
     // Node 1 falls silent after this many frames.
@@ -281,7 +287,7 @@ fn an_entry_is_in_transit_only_while_its_own_parts_are_being_sent() {
     });
     shard.stage(at(1), peer, &own).unwrap();
     // The peer answers the offer of `own` with a request for its part, and the node begins to send that.
-    let want = Transfers::default().receive(at(1), NodeId(0), &shard.take_packets()[0].bytes);
+    let want = Transfers::default().receive(at(1), NodeId(0), &take_packets(&mut shard)[0].bytes);
     node.receive(at(1), peer, &want.unwrap().send[0].bytes).unwrap();
     // The peer never acknowledges anything, so at 9 s the link no longer counts as active.
     let is_sending = [(&own, 1), (&other, 1), (&own, 9)]
@@ -388,7 +394,7 @@ fn a_forwarded_request_counts_as_pending_if_reported_or_its_peer_is_busy() {
         at(11),
         [(requester, 7), (requester, 8), (old, 9), (requester, 10)].into_iter(),
     );
-    deliver(at(11), voter_shard.take_packets());
+    deliver(at(11), take_packets(&mut voter_shard));
     let reported = [6, 7, 8, 9, 10].map(|id| requester_shard.pending_at(voter, id).is_some());
     assert_eq!(reported, [false, true, true, false, true]);
     assert_eq!(requester_shard.pending_at(old, 9), Some(at(10)));
@@ -416,7 +422,7 @@ fn an_overwritten_push_is_withdrawn_unless_it_has_started_or_its_part_is_offered
     mesh.run(|from, frame| {
         // The closure says which writes are still current.
         shard.withdraw_pushes(|dot| dot.seq == 3);
-        let withdrawn = if from == 1 { shard.take_packets() } else { Vec::new() };
+        let withdrawn = if from == 1 { take_packets(&mut shard) } else { Vec::new() };
         withdrawn.into_iter().map(|it| it.bytes).chain([frame]).collect()
     });
     assert!(mesh.arrived == [0, 2, 2, 3].map(|it| messages[it].clone()));

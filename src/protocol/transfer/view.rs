@@ -25,6 +25,7 @@ use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Lane;
+use crate::protocol::wire::boundary::move_all;
 
 /// How often to call [`ShardTransfers::report_pending`].
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -290,9 +291,10 @@ impl ShardTransfers {
         self.outbox.extend(actions.send);
     }
 
-    /// Takes the frames that the methods above have queued. The shard's caller must send them.
-    pub(crate) fn take_packets(&mut self) -> Vec<Packet> {
-        std::mem::take(&mut self.outbox)
+    /// Moves the frames that the methods above have queued to `packets`.
+    #[inline]
+    pub(crate) fn drain_packets(&mut self, packets: &mut Vec<Packet>) {
+        move_all(&mut self.outbox, packets);
     }
 
     /// Reads the node's transfer state under its lock, or returns the default if none is attached.

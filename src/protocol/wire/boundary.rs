@@ -1,29 +1,29 @@
 //! A shard's inputs and outputs.
 //!
 //! The design follows etcd's `Ready`: the shard takes one input and fills one output, which the caller processes in a
-//! fixed order: `append` (make durable), `send` (best effort, without blocking), `events`, `reply`, `wake`. Many inputs
-//! may share one output, and therefore one sync. Their pushes to the same peers are then combined into one message.
+//! fixed order: `append` (make durable), `send` and `packets` (best effort, without blocking), `events`, `reply` and
+//! `outcomes`, `wake`. Many inputs may share one output, and therefore one sync. Their pushes to the same peers are then
+//! combined into one message.
 //!
-//! `Request` and `Reply` are the public forms of a request and its result. Inside the crate, a task's result is an
-//! `Outcome`, which is converted to a `Reply` at the end of this file.
+//! A client's task enters through `Shard::submit`, and its result is an [`Outcome`]. Everything else is an [`Input`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::Serialize;
 
 use super::event::Event;
 use super::message::{Envelope, Message, RoundId, Scope, Span, WIRE_VERSION};
-use super::outcome::{Failure, Outcome, Refusal};
+use super::outcome::{Failure, Outcome};
 use super::record::Append;
 use super::switch::{SwitchOrder, Switched};
-use crate::protocol::command::operation::{Answer, Argument, End, Moment, Operation, Refused};
-use crate::protocol::model::cell::Write;
+use crate::protocol::model::cell::{Key, Write};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
-use crate::protocol::store::Fingerprint;
+use crate::protocol::store::{Fingerprint, LossReport};
 
 pub use super::outcome::Token;
 
@@ -34,7 +34,7 @@ pub const PUSH_BYTES_MAX: usize = 64 * 1024;
 /// Something for a shard to handle.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// A request from a client or an operator.
+    /// A request about the shard itself.
     Request(Token, Request<'a>),
     /// A message came from a peer.
     Message(NodeId, Envelope),
@@ -48,46 +48,9 @@ pub enum Input<'a> {
     Wake(WallTime),
 }
 
-/// A request to a shard from a client or an operator.
+/// A request about the shard itself: its members, its mode or its peers' copies.
 #[derive(Clone, Copy, Debug)]
 pub enum Request<'a> {
-    /// Executes a client's operation; see `operation`.
-    Operate {
-        /// The operation to execute.
-        operation: &'a Operation<'a>,
-        /// The time and the random seed of the execution.
-        moment: Moment,
-    },
-    /// Like [`Request::Operate`], but executed after the writes that were submitted earlier with the same `Output`.
-    OperateInOrder {
-        /// The operation to execute, which must be read-only.
-        operation: &'a Operation<'a>,
-        /// The time and the random seed of the execution.
-        moment: Moment,
-    },
-    /// Pushes elements to an existing list, and replies with its length, or with [`Reply::Nothing`] if there is none.
-    /// Only in eventual mode.
-    Push {
-        /// The key of the list.
-        key: Argument<'a>,
-        /// The elements, at least one.
-        elements: &'a [Argument<'a>],
-        /// The end of the list to push to.
-        end: End,
-        /// The time of the execution.
-        moment: Moment,
-    },
-    /// Sets a string.
-    Set {
-        /// The key.
-        key: &'a [u8],
-        /// The value.
-        value: &'a [u8],
-    },
-    /// Sets several strings in one write. If a key is repeated, its last value wins.
-    SetAll(&'a [(&'a [u8], &'a [u8])]),
-    /// Deletes keys in one write. The reply says how many of them existed.
-    Delete(&'a [&'a [u8]]),
     /// Asks a peer whether it holds a dot and all earlier dots of the same origin.
     Ask {
         /// The peer.
@@ -111,58 +74,19 @@ pub enum Request<'a> {
     Switch(&'a SwitchOrder),
 }
 
-impl Request<'_> {
-    /// Whether the request only reads or writes clients' keys.
-    pub fn is_about_keys(&self) -> bool {
-        matches!(
-            self,
-            Self::Operate { .. }
-                | Self::OperateInOrder { .. }
-                | Self::Push { .. }
-                | Self::Set { .. }
-                | Self::SetAll(_)
-                | Self::Delete(_)
-        )
-    }
-}
-
 /// The answer to a [`Request`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reply {
-    /// An operation was executed.
-    Operated {
-        /// The answer for the client.
-        answer: Answer,
-        /// The write's stamp and the dot of its last cell, if anything was written.
-        written: Option<(Stamp, Dot)>,
-    },
-    /// A plain write or delete succeeded, or a roster entry was written.
-    Written {
-        /// The write's stamp.
-        stamp: Stamp,
-        /// The dot of the last cell. A node that holds it and all earlier dots of its origin holds the write.
-        dot: Dot,
-        /// How many keys a deletion found.
-        changed: usize,
-    },
+    /// A roster entry was written, with this stamp.
+    Written(Stamp),
     /// There was nothing to change.
     Nothing,
-    /// Rejected: the key is reserved for internal use.
-    Reserved,
-    /// Rejected: the node to retire is no active member, or is this node itself.
-    Unknown,
+    /// The node to retire is no active member, or is this node itself.
+    NoSuchMember,
     /// The requested resync or rejoin has started.
     Begun,
-    /// Rejected: the Lamport counter or the sequence numbers are exhausted.
-    Exhausted,
-    /// Rejected: a key, a value or the whole write exceeds the limits in `cell` or this node's configured limit.
-    TooLarge,
-    /// Rejected: the data exceeds this node's memory limit.
-    OutOfMemory,
-    /// Rejected: the node cannot make writes durable now. The server produces this reply, not the shard.
-    Unwritable,
     /// The request was rejected, or its outcome is unknown.
-    Refused(Refusal),
+    Failed(Failure),
     /// The outcome of a mode switch request.
     Switched(Switched),
     /// A peer's answer to [`Request::Ask`].
@@ -176,16 +100,6 @@ pub enum Reply {
         /// The fingerprint of its cells.
         fingerprint: Fingerprint,
     },
-}
-
-impl Reply {
-    /// If this reply is a peer's confirmation that it holds the dot of an `Ask`, returns that peer.
-    pub fn covering(&self) -> Option<NodeId> {
-        match self {
-            Self::Answer { peer, covers: true, .. } => Some(*peer),
-            _ => None,
-        }
-    }
 }
 
 /// The stream on which a message travels.
@@ -228,6 +142,14 @@ impl Send {
     }
 }
 
+/// An encoded frame of a large value's transfer.
+#[derive(Debug)]
+pub(crate) struct Packet {
+    pub(crate) to: NodeId,
+    pub(crate) lane: Lane,
+    pub(crate) bytes: Bytes,
+}
+
 /// The work that a shard leaves to its caller, in the order of these fields. The caller first calls `Shard::finish`,
 /// which completes the output.
 #[derive(Debug, Default)]
@@ -236,10 +158,18 @@ pub struct Output {
     pub append: Append,
     /// Messages to be sent.
     pub send: Vec<Send>,
+    /// Frames to be sent. There are none without `Shard::use_transfers`.
+    pub(crate) packets: Vec<Packet>,
     /// Events to emit.
     pub events: Vec<Event>,
+    /// The keys that cells were merged into, with or without an event. There are none without `Shard::track_touched`.
+    pub(crate) touched: Vec<Key>,
     /// Answers to requests.
     pub reply: Vec<(Token, Reply)>,
+    /// The outcomes of the tasks that `Shard::submit` has not answered at once.
+    pub outcomes: Vec<(Token, Outcome)>,
+    /// The writes that have lost a conflict. There are none without `Shard::enable_loss_records`.
+    pub(crate) losses: Vec<LossReport>,
     /// When the caller should deliver [`Input::Wake`]. Replaces any previously requested time.
     pub wake: Option<Time>,
     /// Set by the caller, to let the shard hold back pushes for batching. The caller thereby promises to call
@@ -301,11 +231,24 @@ impl Output {
     pub fn clear(&mut self) {
         self.append.reuse();
         self.send.clear();
-        self.reply.clear();
+        self.packets.clear();
         self.events.clear();
+        self.touched.clear();
+        self.reply.clear();
+        self.outcomes.clear();
+        self.losses.clear();
         self.wake = None;
         self.comes_back = false;
     }
+}
+
+/// Appends a component's queue to a list of an [`Output`]. It copies nothing if that list is empty.
+#[inline]
+pub(crate) fn move_all<T>(queue: &mut Vec<T>, list: &mut Vec<T>) {
+    if queue.is_empty() {
+        return;
+    }
+    if list.is_empty() { std::mem::swap(queue, list) } else { list.append(queue) }
 }
 
 /// Puts a shard's messages into envelopes, and adds them to an output. Its fields are the envelope's header.
@@ -381,42 +324,6 @@ impl Sender {
         let Self { shard, epoch, origin } = self;
         let scope = Scope::default();
         Envelope { version: WIRE_VERSION, shard, scope, epoch, origin, message }
-    }
-}
-
-/// Converts the outcome of an operation, which has no pub/sub effects.
-impl From<Outcome> for Reply {
-    fn from(outcome: Outcome) -> Self {
-        let written = outcome.last_write();
-        let answer = match outcome.answer.map_err(Failure::without_details) {
-            Ok(answer) => answer,
-            Err(Failure::Refused(refusal)) => return Self::Refused(refusal),
-            Err(Failure::OutOfMemory) => return Self::OutOfMemory,
-            Err(Failure::TooLarge { .. }) => return Self::TooLarge,
-            Err(Failure::Exhausted) => return Self::Exhausted,
-            Err(Failure::Unwritable(_)) => return Self::Unwritable,
-            Err(failure) => failure.as_answer(),
-        };
-        Self::Operated { answer, written }
-    }
-}
-
-impl Reply {
-    /// Converts the outcome of a plain write, such as `Request::Set`, into its reply.
-    pub(crate) fn of_write(outcome: impl Into<Self>) -> Self {
-        let (answer, written) = match outcome.into() {
-            Self::Operated { answer, written } => (answer, written),
-            failure => return failure,
-        };
-        match (answer, written) {
-            (Answer::Refused(Refused::Reserved), _) => Self::Reserved,
-            (Answer::Refused(_), _) => Self::TooLarge,
-            (Answer::Integer(count), Some((stamp, dot))) => {
-                Self::Written { stamp, dot, changed: usize::try_from(count).unwrap_or(0) }
-            }
-            (_, Some((stamp, dot))) => Self::Written { stamp, dot, changed: 0 },
-            (_, None) => Self::Nothing,
-        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Converts an [`Outcome`] to and from [`Relayed`], the form in which a node returns the result of a forwarded request.
 //!
-//! `Relayed` and the public `Reply` (see `boundary`) are released formats, which cannot gain fields or variants. So the
+//! That is the format of wire level 30, which has no place for some parts of an outcome. So the
 //! conversions leave out the details of failures, and pack pub/sub effects into the answer.
 
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,6 @@ impl From<Outcome> for Relayed {
         let mut answer = match outcome.answer.map_err(Failure::without_details) {
             Ok(answer) => answer,
             Err(Failure::Refused(why)) => return Self::Refused(why),
-            Err(Failure::OutOfMemory) => return Self::Refused(Refusal::OutOfMemory),
             Err(Failure::TooLarge { .. }) => Refused::TooLong.into(),
             Err(failure) => failure.as_answer(),
         };
@@ -90,7 +89,7 @@ impl From<Outcome> for Relayed {
 }
 
 impl Failure {
-    /// Strips the advice and details that the released forms cannot carry.
+    /// Strips the advice and details that `Relayed` cannot carry.
     pub(crate) fn without_details(self) -> Self {
         match self {
             Self::WithAdvice(failure, _) => *failure,
@@ -100,8 +99,8 @@ impl Failure {
         }
     }
 
-    /// Returns the failure's text as an error reply, for failures that the released forms have no variant for.
-    pub(super) fn as_answer(&self) -> Answer {
+    /// Returns the failure's text as an error reply, for failures that `Relayed` has no variant for.
+    fn as_answer(&self) -> Answer {
         Answer::Misread(self.to_string().into_bytes())
     }
 }

@@ -28,7 +28,7 @@ pub(crate) const CUTOFFS_MAX: usize = 256;
 /// A node's term. Terms are compared by `down` first. So the term that the voters set when a node goes down is above
 /// every term that the node had reached by giving up writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Term {
+pub struct Term {
     /// The epoch and log slot at which a voter last saw the node go down.
     pub(crate) down: (Epoch, u64),
     /// How often the node has given up writes since it last went down.

@@ -135,6 +135,21 @@ pub enum Event {
         /// The violation.
         why: ProtocolViolation,
     },
+    /// A line for the operator.
+    Notice(Notice),
+}
+
+/// A line for the operator, with its severity.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Notice {
+    /// Normal operation.
+    Info(String),
+    /// An automatic decision that affects performance. It is shown even where routine events are hidden.
+    Decision(String),
+    /// The operator may have to act.
+    Warning(String),
+    /// The node cannot continue without the operator.
+    Error(String),
 }
 
 /// Why a node distrusts its data, and fetches a peer's full copy.

@@ -1,16 +1,13 @@
 //! The result of a task, wherever it was executed. The text of a [`Failure`] is the error that Redis clients get.
 //!
-//! Three error types have similar names:
-//!
-//! | Type | Meaning | Example |
-//! |---|---|---|
-//! | `Refused` | The command ran, and its `Answer` is an error | The key has the wrong type |
-//! | `Failure` | The task has no answer | Its keys are in different shards |
-//! | `Refusal` | The failures that are serialized, so that nodes can send them to each other | No quorum |
+//! A task can go wrong in two ways. If its command ran, the `Answer` is an error, such as `Refused::WrongKind`.
+//! Otherwise it has no answer but a [`Failure`], for example because its keys are in different shards. The failures that
+//! nodes send to each other by name, such as a missing quorum, are grouped as [`Refusal`].
 
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
+use super::cutoff::Term;
 use crate::protocol::command::context::Effects;
 use crate::protocol::command::operation::{Answer, Refused};
 use crate::protocol::command::task::TaskResult;
@@ -21,9 +18,9 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 
 /// The result of a task.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Outcome {
+pub struct Outcome {
     /// The command's own answer, which may be an error, or why there is none.
-    pub(crate) answer: Result<Answer, Failure>,
+    pub answer: Result<Answer, Failure>,
     /// The last write in each shard that the task changed.
     pub(crate) written: SmallVec<[Written; 1]>,
     /// The messages that a script has published, and whether a blocking command must wait.
@@ -43,11 +40,9 @@ pub(crate) struct Written {
 
 /// Why a task has no answer. Nothing was changed, unless the text says so.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub enum Failure {
     #[error(transparent)]
     Refused(#[from] Refusal),
-    #[error("{}", Refusal::OutOfMemory)]
-    OutOfMemory,
     /// The replica delayed the request for the reason `Wait`, until it timed out. The error begins with the refusal's
     /// code, and names that reason.
     #[error("{} nothing was changed: this node waits for {}. See `quorumor status`", .0.code(), .1)]
@@ -67,7 +62,7 @@ pub(crate) enum Failure {
     /// The write's term has ended: it is below its node's cutoff, so the log never applies any copy of the write.
     /// Carries the node's current term, in which the `Route` can send the write again.
     #[error("{}", Refusal::Busy)]
-    TermEnded(super::cutoff::Term),
+    TermEnded(Term),
     /// Another failure, followed by advice for the operator.
     #[error("{0} {1}")]
     WithAdvice(Box<Self>, String),
@@ -179,9 +174,6 @@ pub enum Refusal {
     /// The cells take more memory than a member may use. Nothing was changed.
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory,
-    /// The request cannot be answered at once in the current mode, and the caller cannot wait.
-    #[error("ERR in strong mode this needs an answer that comes later: use the asynchronous call")]
-    Later,
     /// The cluster is configured to start in strong mode, which has not begun yet. Nothing was changed.
     #[error("NOQUORUM strong mode has not begun; nothing was changed. See `quorumor status`")]
     NotBegun,
@@ -246,7 +238,7 @@ impl Outcome {
 
     /// Returns the stamp and dot of the last write.
     #[inline]
-    pub(crate) fn last_write(&self) -> Option<(Stamp, Dot)> {
+    pub fn last_write(&self) -> Option<(Stamp, Dot)> {
         self.written.last().map(|it| (it.stamp, it.dot))
     }
 

@@ -25,7 +25,7 @@ use crate::protocol::state::{Replicated, large_write_bytes};
 use crate::protocol::store::claim::ExpiryWatermarks;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
-use crate::protocol::wire::outcome::{Failure, Outcome, Written};
+use crate::protocol::wire::outcome::{Failure, Outcome, Refusal, Written};
 
 /// The components that a write touches, borrowed from the shard for one input.
 pub(crate) struct WritePath<'a> {
@@ -111,7 +111,7 @@ impl WritePath<'_> {
     /// Like [`Self::write_if_it_fits`], but at the memory limit it accepts only deletes.
     fn write_if_room(&mut self, now: Time, cells: Cells, output: &mut Output) -> WriteResult {
         if self.state.is_full() && cells.iter().any(|cell| cell.content != Content::Tombstone) {
-            return Err(Failure::OutOfMemory);
+            return Err(Refusal::OutOfMemory.into());
         }
         self.write_if_it_fits(now, cells, output)
     }

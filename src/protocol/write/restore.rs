@@ -7,7 +7,7 @@ use crate::protocol::lifecycle::restore::{
 use crate::protocol::model::cell::{CellWrite, StoredCell};
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::outcome::Failure;
+use crate::protocol::wire::outcome::{Failure, Refusal};
 
 impl WritePath<'_> {
     /// Restores the backed-up cells of one key that this replica lacks, and adds them to `counts`.
@@ -67,7 +67,7 @@ impl WritePath<'_> {
         let rewritten = reset_cells.into_iter().chain(rewritten).collect();
         match self.write_if_room(now, rewritten, output) {
             Ok(Some(_)) => Ok(count),
-            Err(Failure::OutOfMemory) => Err(RestoreRefused::OutOfMemory),
+            Err(Failure::Refused(Refusal::OutOfMemory)) => Err(RestoreRefused::OutOfMemory),
             Err(Failure::Exhausted) => Err(RestoreRefused::Exhausted),
             _ => Err(RestoreRefused::TooLarge { key }),
         }

@@ -11,6 +11,7 @@ use serde::Serialize;
 use crate::protocol::lifecycle::roster::State;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::wire::boundary::{Reply, Request};
+use crate::protocol::wire::outcome::Failure;
 use crate::server::replica::Replica;
 
 /// The most candidates that the error for an ambiguous name lists.
@@ -251,10 +252,8 @@ impl Members {
             return Err(MemberError::IsUp { node, name: member.name });
         }
         match self.retire_id(node) {
-            Reply::Written { .. } => Ok(MemberStatus { state: MemberState::Retired, ..member }),
-            Reply::Unwritable => {
-                Err(MemberError::Unwritable { why: self.home.write_refusal().unwrap_or_default() })
-            }
+            Reply::Written(_) => Ok(MemberStatus { state: MemberState::Retired, ..member }),
+            Reply::Failed(Failure::Unwritable(why)) => Err(MemberError::Unwritable { why }),
             // Retiring a member twice is not an error.
             _ if member.state == MemberState::Retired => Ok(member),
             _ => Err(MemberError::Unknown { wanted: wanted.to_owned() }),
@@ -281,7 +280,7 @@ impl Members {
         if self.home.takes_writes() {
             self.home.lock().request(Request::Retire { node })
         } else {
-            Reply::Unwritable
+            Reply::Failed(Failure::Unwritable(self.home.write_refusal().unwrap_or_default()))
         }
     }
 

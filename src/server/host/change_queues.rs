@@ -115,8 +115,7 @@ impl ChangeQueues {
     /// Queues a shard's latest changes for each watch that wants them. A mirror also gets the keys that cells were
     /// merged into without a change event (`touched`).
     #[inline]
-    pub(crate) fn record(&self, shard: &mut Shard, changes: &Changes) {
-        let touched = shard.take_touched();
+    pub(crate) fn record(&self, shard: &Shard, changes: &Changes, touched: &[Key]) {
         if changes.is_empty() && touched.is_empty() {
             return;
         }

@@ -8,6 +8,7 @@ use crate::net::{NodeIdentity, Secret};
 use crate::protocol::model::config::Durability;
 use crate::protocol::shard::narration::recording::Note;
 use crate::protocol::wire::boundary::{Reply, Request};
+use crate::protocol::wire::outcome::Outcome;
 use crate::server::config::{NodeConfig, StorageConfig};
 
 /// Starts two in-memory nodes, of which the second dials the first. They push nothing, so only rounds carry writes.
@@ -39,7 +40,7 @@ pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
 ) -> T {
     let (donor, node) = start_pair();
     let deadline = Instant::now() + Duration::from_secs(30);
-    donor.enter().set(b"k", b"5");
+    donor.enter().set_plain(b"k", b"5").unwrap();
     while node.get("k").is_none() || node.is_loading() {
         assert!(Instant::now() < deadline, "the write did not arrive");
         std::thread::sleep(Duration::from_millis(5));
@@ -76,8 +77,7 @@ fn a_deferred_reply_waits_for_the_disk() {
         let (home, (sender, receiver)) = (node.home(), mpsc::channel());
         // Each reply is sent here together with the journal's durable position at the time of its delivery.
         let journal = home.durable.as_ref().unwrap().journal.unguarded();
-        let on_reply =
-            move |_, outcome| sender.send((Reply::from(outcome), journal.durable())).unwrap();
+        let on_reply = move |_, outcome| sender.send((outcome, journal.durable())).unwrap();
         let answers = node
             .host()
             .pending
@@ -87,10 +87,10 @@ fn a_deferred_reply_waits_for_the_disk() {
             // Write, and queue the outcome as the deferred reply to a request.
             home.lock().change(|shard, now, output| {
                 let outcome = shard.set(now, b"key", b"value", output).unwrap();
-                shard.completed_outcomes().push((answers.token(), outcome));
+                output.outcomes.push((answers.token(), outcome));
             });
-            let (reply, durable) = receiver.recv().unwrap();
-            assert!(matches!(reply, Reply::Operated { written: Some(_), .. }));
+            let (outcome, durable): (Outcome, _) = receiver.recv().unwrap();
+            assert!(outcome.last_write().is_some());
             assert!(durable > before, "answered before it was durable");
         }
         node.close().await;
@@ -107,14 +107,14 @@ fn polling_does_not_starve_the_timers() {
     }
     let rounds = |node: &Node| node.status().counters.rounds_opened;
     let before = rounds(&first);
-    first.enter().set(b"k", b"v");
+    first.enter().set_plain(b"k", b"v").unwrap();
     while rounds(&first) < before + 5 || second.get("k").is_none() {
         assert!(Instant::now() < deadline, "no rounds");
     }
     // Flushing batched pushes does not stop the rounds either.
     for key in [b"l", b"m"] {
         let mut guard = first.enter();
-        guard.set(key, b"v");
+        guard.set_plain(key, b"v").unwrap();
         let (batches_pushes, has_unflushed) = (true, false);
         guard.finish_batch(batches_pushes, has_unflushed);
     }
@@ -135,7 +135,7 @@ fn a_receipt_is_recorded_together_with_its_effect() {
     // A replica records only after its timeline was requested, so request both.
     notes(&first);
     let start = notes(&second).cursor;
-    first.enter().set(b"k", b"v");
+    first.enter().set_plain(b"k", b"v").unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
     while second.get("k").is_none() {
         assert!(Instant::now() < deadline, "the write did not arrive");
@@ -192,7 +192,7 @@ fn loading_and_resyncing_are_read_without_the_lock() {
 fn a_node_stops_being_empty_with_its_first_write() {
     let (first, second) = start_pair();
     assert!(first.net().is_empty());
-    first.enter().set(b"k", b"v");
+    first.enter().set_plain(b"k", b"v").unwrap();
     assert!(!first.net().is_empty());
     async_std::task::block_on(futures_lite::future::zip(first.close(), second.close()));
 }

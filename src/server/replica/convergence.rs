@@ -43,7 +43,7 @@ use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
-use crate::protocol::wire::outcome::Token;
+use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::host::Host;
 use crate::server::rpc::Sampling;
 use crate::server::rpc::member::NOT_ARRIVED;
@@ -243,7 +243,7 @@ impl Replica {
     /// Runs in each flush of the shard's output. Records which writes have arrived, starts the samples of the pending
     /// writes that the log has answered, and answers the arrival requests whose writes have arrived.
     #[inline]
-    pub(in crate::server) fn advance_samples(&self, shard: &mut Shard) {
+    pub(in crate::server) fn advance_samples(&self, shard: &Shard, outcomes: &[(Token, Outcome)]) {
         let is_strong = shard.mode() == Mode::Strong;
         if self.convergence.is_strong.load(Ordering::Relaxed) != is_strong {
             self.convergence.is_strong.store(is_strong, Ordering::Relaxed);
@@ -251,7 +251,7 @@ impl Replica {
         }
         self.convergence.arrivals.lock().record(shard.vector(), || self.host.now());
         if self.convergence.has_pending.load(Ordering::Relaxed) {
-            self.start_answered_samples(shard);
+            self.start_answered_samples(shard, outcomes);
         }
         if self.convergence.has_arrival_requests.load(Ordering::Relaxed) {
             self.answer_arrival_requests(shard);
@@ -329,9 +329,9 @@ impl Replica {
     }
 
     /// Starts the samples of the pending writes that the log has just answered, and records those that failed.
-    fn start_answered_samples(&self, shard: &mut Shard) {
+    fn start_answered_samples(&self, shard: &Shard, outcomes: &[(Token, Outcome)]) {
         let mut samples = self.convergence.samples.lock();
-        let answered = shard.completed_outcomes().iter().filter_map(|(token, outcome)| {
+        let answered = outcomes.iter().filter_map(|(token, outcome)| {
             let issued_at = samples.take_pending(Pending::Proposed(*token))?;
             Some((issued_at, outcome.last_write(), outcome.answer.is_err()))
         });

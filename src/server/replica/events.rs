@@ -21,8 +21,8 @@ use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::StrongEvent;
-use crate::protocol::wire::event::{Distrust, Event};
-use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::{Distrust, Event, Notice};
 use crate::server::rpc::member::Version;
 use crate::text::printable;
 
@@ -49,17 +49,12 @@ pub(super) struct EventLog {
 
 impl Replica {
     /// Emits an output's events, and reports the changed keys to listeners and watches.
-    pub(super) fn emit_events(
-        &self,
-        shard: &mut Shard,
-        now: Time,
-        events: impl Iterator<Item = Event>,
-    ) {
+    pub(super) fn emit_events(&self, shard: &Shard, now: Time, output: &mut Output) {
         if self.id != CONTROL {
             self.host.observe_vector(now, self.id, shard.vector());
         }
         let mut changes = Vec::new();
-        for event in events {
+        for event in output.events.drain(..) {
             self.emit_event(shard, now, &event);
             match event {
                 Event::Changed { key, change } => changes.push((key, change)),
@@ -70,7 +65,8 @@ impl Replica {
                 _ => {}
             }
         }
-        self.host.change_queues.record(shard, &changes);
+        self.host.change_queues.record(shard, &changes, &output.touched);
+        output.touched.clear();
         self.host.listeners.report(&changes);
     }
 
@@ -94,7 +90,7 @@ impl EventLog {
     }
 
     /// Logs a notice at its level.
-    pub(super) fn log_notice(&self, notice: Notice) {
+    fn log_notice(&self, notice: &Notice) {
         match notice {
             Notice::Info(text) => replica_log!(self, Info, "{text}"),
             // `Decision` is an automatic decision that affects performance. It bypasses `log`, so that it stays at the
@@ -218,6 +214,7 @@ impl EventLog {
                     "resync complete; kept {kept} writes or deletes that only this node held"
                 )
             }
+            Event::Notice(notice) => self.log_notice(notice),
             Event::Strong(event) => self.log_strong_event(event, name),
             Event::Quarantined { peer, why } => {
                 replica_log!(

@@ -87,19 +87,20 @@ impl Replica {
             .tracer
             .record(|| now, |it, now| it.record_output(now, shard, &output.events, &output.send));
         output.send.drain(..).for_each(|send| self.send_paced(send));
-        self.host.send_packets(shard.take_packets());
+        if !output.packets.is_empty() {
+            self.host.send_packets(std::mem::take(&mut output.packets));
+        }
         // Update the sampled writes whose convergence time is being measured.
-        self.advance_samples(shard);
+        self.advance_samples(shard, &output.outcomes);
         // Emit events before the replies, or a client's next command could overtake the notification of its write.
-        self.emit_events(shard, now, output.events.drain(..));
-        self.deliver_replies(wait_for, &mut output.reply, shard.completed_outcomes());
+        self.emit_events(shard, now, output);
+        self.deliver_replies(wait_for, &mut output.reply, &mut output.outcomes);
         if let Some(data_shard) = data_shard {
             self.send_agent_messages(data_shard, shard, wait_for, agent_messages);
         }
-        if let Some(conflict_losers) = shard.take_losses() {
-            self.host.record_losses(shard, conflict_losers);
+        for report in output.losses.drain(..) {
+            self.host.record_losses(shard, report);
         }
-        shard.take_notices().into_iter().for_each(|notice| self.event_log.log_notice(notice));
         // A Redis listener calls `flush_pushes_if_due` for the home replica only, so a data shard's timer must send its
         // batched pushes.
         let timer_sends_pushes = data_shard.is_some();

@@ -197,12 +197,6 @@ impl<'a> ShardGuard<'a> {
         })
     }
 
-    /// Sets a string, in eventual mode.
-    #[cfg(test)]
-    pub(crate) fn set(&mut self, key: &[u8], value: &[u8]) -> Reply {
-        self.request(Request::Set { key, value })
-    }
-
     /// Submits a task. Returns its outcome, or `None` if that is delivered later under its token.
     #[inline]
     pub(crate) fn submit(&mut self, submission: Submission<'_>) -> Option<Outcome> {

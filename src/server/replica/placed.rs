@@ -100,11 +100,13 @@ impl Replica {
             return Vec::new();
         };
         guarded.output.comes_back = false;
-        // A deleted replica's shard must not write or send anything more, so discard its output and the outcomes of its
-        // queued tasks. The agent's messages still go out, except for those that confirm a durable copy (`needs_sync`).
+        // A deleted replica's shard must not write or send anything more, so discard its output. The frames of the
+        // node's transfers still go out. So do the agent's messages, except for those that confirm a durable copy
+        // (`needs_sync`).
         if guarded.data_shard.as_ref().is_some_and(|data_shard| data_shard.is_deleted) {
+            let packets = std::mem::take(&mut guarded.output.packets);
             guarded.output.clear();
-            guarded.shard.completed_outcomes().clear();
+            guarded.output.packets = packets;
             return outgoing.into_iter().filter(|it| !it.message.needs_sync()).collect();
         }
         outgoing

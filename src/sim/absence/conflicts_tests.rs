@@ -121,8 +121,7 @@ impl CellHistory {
 impl ConflictObserver {
     /// Updates the history of each key after a step of `node`, and panics if the step made a false conflict record.
     pub(super) fn observe(&mut self, world: &World, node: usize) {
-        let records =
-            Vec::from_iter(world.effects.conflict_records.iter().flat_map(|it| &it.records));
+        let records = Vec::from_iter(world.output().losses.iter().flat_map(|it| &it.records));
         self.records.extend(records.iter().map(|(record, _)| record.clone()));
         for (key, history) in &mut self.keys {
             let shard_id = self.layout.unwrap_or(Layout::ONE).shard_of(key.as_bytes());

@@ -46,14 +46,14 @@ use std::fmt;
 use super::happening::Happening;
 use super::plan::{Act, ClientRequest, is_ending};
 use super::world::World;
+use crate::protocol::command::operation::Answer;
 use crate::protocol::gossip::delta::EXCHANGES_MAX;
 use crate::protocol::model::cell::{Content, Write};
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
-use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::event::{Conflict, Event};
 use crate::protocol::wire::message::Message;
-use crate::protocol::wire::outcome::Token;
+use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 use acknowledged::DurabilityChecker;
 use answer::ConfirmationChecker;
 use oracle::Oracle;
@@ -450,34 +450,28 @@ impl Checks {
             self.confirmations.on_query(world, node, token, *peer);
             return Ok(());
         }
-        let reply = world.output().reply.iter().find(|(to, _)| *to == token);
+        let outcome = world.output().outcomes.iter().find(|(to, _)| *to == token).map(|(_, it)| it);
+        let (answer, written) =
+            (outcome.map(|it| &it.answer), outcome.and_then(Outcome::last_write));
         let is_modelled = matches!(
             request,
             ClientRequest::Set(..) | ClientRequest::SetAll(_) | ClientRequest::Delete(_)
         );
-        if let Some((_, Reply::Operated { written, .. })) = reply.filter(|_| !is_modelled) {
+        if !is_modelled && matches!(answer, Some(Ok(_) | Err(Failure::ClockSkew(_)))) {
             written.iter().for_each(|(_, dot)| self.oracle.exclude_write(*dot));
             return Ok(());
         }
         let cells = self.expected_cells(node, request);
-        let (stamp, dot) = match reply {
-            Some((_, Reply::Written { stamp, dot, changed })) => {
-                let deletes = matches!(request, ClientRequest::Delete(_));
-                if deletes && *changed != cells.len() {
-                    let text = format!("deleted {changed} keys, where {} showed", cells.len());
-                    return Err(Fault::at_node(node, "shown", text));
-                }
-                (*stamp, *dot)
-            }
-            Some((_, Reply::Nothing)) if cells.is_empty() => return Ok(()),
-            other => {
-                return Err(Fault::at_node(
-                    node,
-                    "shown",
-                    format!("answered {request:?} by {other:?}"),
-                ));
-            }
+        let expected = match request {
+            ClientRequest::Delete(_) => Answer::count(cells.len()),
+            _ => Answer::Ok,
         };
+        if answer != Some(&Ok(expected)) || written.is_none() && !cells.is_empty() {
+            let text =
+                format!("answered {request:?} by {outcome:?}, where {} keys change", cells.len());
+            return Err(Fault::at_node(node, "shown", text));
+        }
+        let Some((stamp, dot)) = written else { return Ok(()) };
         self.expected.touched_keys.extend(cells.iter().map(|(key_number, _)| *key_number));
         self.oracle.record_write(node, stamp, dot, cells)?;
         let write_number = self.oracle.writes().len() - 1;

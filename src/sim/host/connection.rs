@@ -9,8 +9,7 @@ use crate::protocol::command::operation::Moment;
 use crate::protocol::command::task::Task;
 use crate::protocol::order::{self, Access, ExecutionSite, InFlightTasks, Path};
 use crate::protocol::strong::event::Submission;
-use crate::protocol::wire::boundary::Reply;
-use crate::protocol::wire::outcome::Token;
+use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 use crate::sim::defect::Defect;
 use crate::sim::requests::{Command, PreparedCommand};
 
@@ -47,7 +46,7 @@ impl HostContext<'_> {
         }
     }
 
-    /// Submits a single command, outside any pipeline, to the home replica. An invalid command gets `Reply::Nothing`.
+    /// Submits a single command, outside any pipeline, to the home replica. An invalid command fails.
     pub(super) fn execute_alone(&mut self, token: Token, command: &Command) {
         let prepared = self.prepare(token, command);
         let wall = self.setup.wall(self.host.node_index, self.now);
@@ -61,8 +60,9 @@ impl HostContext<'_> {
             }
             None => {
                 // The home replica is the last in the list.
-                let home = self.host.replicas.last_mut();
-                home.into_iter().for_each(|it| it.output.reply.push((token, Reply::Nothing)));
+                let Some(home) = self.host.replicas.last_mut() else { return };
+                let failure = Failure::Text("ERR invalid command".to_owned());
+                home.output.outcomes.push((token, Outcome::failed(failure)));
             }
         }
     }
@@ -130,7 +130,8 @@ impl HostContext<'_> {
             return false;
         };
         if self.host.is_leaving && task.step.is_write() {
-            output.reply.push((token, Reply::Unwritable));
+            let failure = Failure::Unwritable("the node is leaving".to_owned());
+            output.outcomes.push((token, Outcome::failed(failure)));
             return false;
         }
         // `dice` seeds the command's random choices.
@@ -139,7 +140,7 @@ impl HostContext<'_> {
         let submission = Submission { is_behind_write, ..Submission::new(token, task, moment) };
         let Some(outcome) = shard.submit(self.now, submission, output) else { return true };
         // Queue the immediate outcome like a later one, so that `process_output` delivers both kinds.
-        shard.completed_outcomes().push((token, outcome));
+        output.outcomes.push((token, outcome));
         false
     }
 }

@@ -207,7 +207,7 @@ impl HostContext<'_> {
         {
             // The task failed before it reached any shard. Journal position 0 is always durable, so the reply waits for
             // no sync.
-            self.queue_reply(0, CONTROL, token, refusal.into());
+            self.queue_outcome(0, CONTROL, token, refusal);
         }
         true
     }
@@ -255,7 +255,7 @@ impl HostContext<'_> {
             replica.shard.submit(now, Submission::new(token, &task, moment), &mut replica.output);
         let written = outcome.as_ref().and_then(Outcome::last_write);
         // Put an immediate outcome with the queued ones, so that `process_output` delivers both kinds.
-        replica.shard.completed_outcomes().extend(outcome.map(|outcome| (token, outcome)));
+        replica.output.outcomes.extend(outcome.map(|outcome| (token, outcome)));
         if let Some(written) = written {
             self.with_route(shard, |route, _| route.record_direct_write(now, written));
         }
@@ -282,7 +282,7 @@ impl HostContext<'_> {
                 Submission::new(token, &task, moment),
                 &mut control.output,
             );
-            control.shard.completed_outcomes().extend(outcome.map(|outcome| (token, outcome)));
+            control.output.outcomes.extend(outcome.map(|outcome| (token, outcome)));
         }
         self.process_output(CONTROL);
         token
@@ -395,7 +395,7 @@ impl host::Host for HostContext<'_> {
         let completed =
             out.outcomes.into_iter().filter_map(|(waiter, outcome)| waiter.complete(outcome));
         for (token, outcome) in completed {
-            self.queue_reply(0, shard, token, outcome.into());
+            self.queue_outcome(0, shard, token, outcome);
         }
     }
 

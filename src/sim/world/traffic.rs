@@ -13,7 +13,8 @@ use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::cutting::cut;
 use crate::protocol::shard::narration::trace::Trace;
-use crate::protocol::transfer::{Actions, MessageSplitter, Outline, Packet, TICK};
+use crate::protocol::transfer::{Actions, MessageSplitter, Outline, TICK};
+use crate::protocol::wire::boundary::Packet;
 use crate::protocol::wire::boundary::{Lane, Send};
 use crate::protocol::wire::codec;
 use crate::protocol::wire::message::{Envelope, Message};
@@ -30,7 +31,7 @@ impl World {
         sends.drain(..).for_each(|send| self.send_replication(from, send));
         // Put the empty vector back, so that the next step reuses its memory.
         self.effects.output.send = sends;
-        let packets = std::mem::take(&mut self.effects.packets);
+        let packets = std::mem::take(&mut self.effects.output.packets);
         self.send_packets(from, packets);
         for (shard, outgoing) in std::mem::take(&mut self.effects.routed_messages) {
             let (to, frame) = (index_of(outgoing.to), Bytes::from(outgoing.message.encode(shard)));

@@ -53,7 +53,7 @@ fn a_full_journal_queue_holds_writes_but_not_reads_or_deletes() {
     let stall = stall_disk(&node);
     // Fill the journal's queue, whose limit is 8 MiB under this memory limit. A node is *crowded* when its disk is so
     // far behind that clients should wait.
-    node.enter().set(b"large", &vec![0; 9 << 20]);
+    node.enter().set_plain(b"large", &vec![0; 9 << 20]).unwrap();
     assert!(node.home().is_disk_behind());
     writer.send("SET k 2\r\n");
     for _ in 0..10 {
@@ -79,7 +79,7 @@ fn a_delta_resumes_after_a_disk_stall() {
     });
     // 128 keys of 200 kB, far more than the journal's queue holds.
     for key in 128..=255 {
-        source.enter().set(&[key], &vec![key; 200_000]);
+        source.enter().set_plain(&[key], &vec![key; 200_000]).unwrap();
     }
     let stall = stall_disk(&node);
     node.dial(source.address());
@@ -104,7 +104,7 @@ fn stall_disk(node: &Node) -> impl Sized + use<> {
             let _ = (stalled.send(()), resumed.recv_blocking());
         }
     });
-    node.enter().set(b"k", b"1");
+    node.enter().set_plain(b"k", b"1").unwrap();
     node.home().start_sync();
     stalls.recv_timeout(TIMEOUT).unwrap();
     (resume, hook)

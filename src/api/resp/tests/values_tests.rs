@@ -1,6 +1,8 @@
 //! Tests of writes: transactions, data types, size limits and replication to a peer.
 
 use super::*;
+use crate::protocol::command::operation::Operation;
+use crate::protocol::wire::outcome::Token;
 
 /// The commands between `MULTI` and `EXEC` form one write. A refused command aborts the transaction, a command that
 /// needs strong mode is refused when queued, and an invalid argument fails only its own command.
@@ -186,8 +188,11 @@ fn a_get_never_sees_half_of_a_write() {
     let listener = start_listener_at(&node, Settings::default());
     let writer = std::thread::spawn(move || {
         for _ in 0..WRITES {
-            node.enter().set(b"key", b"v");
-            node.enter().request(crate::protocol::wire::boundary::Request::Delete(&[b"key"]));
+            node.enter().set_plain(b"key", b"v").unwrap();
+            node.enter().change(|shard, now, output| {
+                shard.execute(now, Token(0), &Operation::delete(&[b"key"]), None, output);
+                output.outcomes.clear();
+            });
         }
     });
     let mut client = Client::connect(&listener);

@@ -18,7 +18,7 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::Intervals;
 use crate::protocol::shard::Shard;
-use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
+use crate::protocol::wire::boundary::{Input, Output};
 use crate::protocol::wire::codec;
 use crate::protocol::wire::outcome::Token;
 
@@ -160,12 +160,11 @@ impl Cluster {
         operation: &Operation<'_>,
     ) -> (Answer, Option<(Stamp, Dot)>) {
         let moment = Moment { wall: WallTime(1_000), dice: 3 };
-        let request = Input::Request(Token(0), Request::Operate { operation, moment });
-        self.shards[node].handle(self.now, request, &mut self.outputs[node]);
-        match self.outputs[node].reply.pop() {
-            Some((_, Reply::Operated { answer, written })) => (answer, written),
-            other => panic!("{other:?}"),
-        }
+        let output = &mut self.outputs[node];
+        self.shards[node].execute(self.now, Token(0), operation, Some(moment), output);
+        let (_, outcome) = output.outcomes.pop().unwrap();
+        let written = outcome.last_write();
+        (outcome.answer.unwrap(), written)
     }
 
     /// Runs a step other than `Execute`, which each test runs by itself.
@@ -209,6 +208,14 @@ impl Cluster {
 }
 
 impl<'a> Operation<'a> {
+    pub(crate) fn delete(keys: &[&'a [u8]]) -> Self {
+        Self::Keys(Keys::Delete(keys.iter().copied().map(Argument).collect()))
+    }
+
+    pub(crate) fn set_all(pairs: &[(&'a [u8], &'a [u8])]) -> Self {
+        Self::Text(Text::SetMany(pairs.iter().map(|it| (Argument(it.0), Argument(it.1))).collect()))
+    }
+
     /// A `ZADD` of one member, without options.
     pub(in crate::protocol) fn zadd(key: Argument<'a>, member: Argument<'a>, score: f64) -> Self {
         let (when, toward, pairs) = (When::Always, Toward::Any, vec![(member, score)]);

@@ -15,7 +15,7 @@ use crate::protocol::strong::{SwitchOrder, Switched};
 use crate::protocol::wire::boundary::{Input, Reply, Request};
 use crate::protocol::wire::codec;
 use crate::protocol::wire::message::Envelope;
-use crate::protocol::wire::outcome::Token;
+use crate::protocol::wire::outcome::{Outcome, Token};
 
 /// The wall time at the start of a test, in milliseconds.
 pub(super) const START_MILLIS: u64 = 1_700_000_000_000;
@@ -48,6 +48,7 @@ pub(super) struct Cluster {
     /// The undelivered messages, as (sender, receiver, frame).
     in_flight: VecDeque<(usize, usize, Vec<u8>)>,
     replies: Vec<(Token, Reply)>,
+    outcomes: Vec<(Token, Outcome)>,
     start_count: u64,
     request_count: u64,
     injected_bug: InjectedBug,
@@ -97,6 +98,7 @@ impl Cluster {
             expiry_events: Vec::new(),
             in_flight: VecDeque::new(),
             replies: Vec::new(),
+            outcomes: Vec::new(),
             start_count: 0,
             request_count: 0,
             injected_bug,
@@ -194,9 +196,14 @@ impl Cluster {
     }
 
     pub(super) fn handle(&mut self, node: usize, input: Input<'_>) {
+        self.step(node, |shard, now, output| shard.handle(now, input, output));
+    }
+
+    /// Calls a node's shard if it runs, and processes its output.
+    fn step(&mut self, node: usize, call: impl FnOnce(&mut Shard, Time, &mut Output)) {
         let Some(shard) = &mut self.shards[node] else { return };
         let mut output = Output::default();
-        shard.handle(self.now, input, &mut output);
+        call(shard, self.now, &mut output);
         shard.finish(self.now, &mut output);
         let sync_token = output.append.tell;
         output.append.check_pieces();
@@ -208,6 +215,7 @@ impl Cluster {
             }
         }
         self.replies.extend(output.reply);
+        self.outcomes.extend(output.outcomes);
         let is_damage = |event: &&Event| matches!(event, Event::Damage { .. });
         self.damage_events += output.events.iter().filter(is_damage).count();
         let now = self.now;
@@ -312,26 +320,34 @@ impl Cluster {
         node: usize,
         operation: impl Into<Operation<'a>>,
     ) -> Answer {
-        let operation = operation.into();
-        // `dice` is the seed for the operation's random choices.
-        let moment = Moment { wall: self.wall(node), dice: self.request_count };
-        let request = Request::Operate { operation: &operation, moment };
-        match self.request(node, request) {
-            Reply::Operated { answer, .. } => answer,
-            other => panic!("{other:?}"),
-        }
+        self.submit(node, &operation.into()).answer.unwrap()
     }
 
-    /// Sends a request to a node, and advances time until the reply comes, for at most 20 s.
+    fn submit(&mut self, node: usize, operation: &Operation<'_>) -> Outcome {
+        let moment = Moment { wall: self.wall(node), dice: self.request_count };
+        let token = self.next_token();
+        self.step(node, |shard, now, output| {
+            shard.execute(now, token, operation, Some(moment), output)
+        });
+        self.await_token(token, |cluster| &mut cluster.outcomes)
+    }
+
     pub(super) fn request(&mut self, node: usize, request: Request<'_>) -> Reply {
-        self.request_count += 1;
-        let token = Token(self.request_count);
+        let token = self.next_token();
         self.handle(node, Input::Request(token, request));
+        self.await_token(token, |cluster| &mut cluster.replies)
+    }
+
+    fn next_token(&mut self) -> Token {
+        self.request_count += 1;
+        Token(self.request_count)
+    }
+
+    /// Advances time until `list` has an item for `token`, for at most 20 s.
+    fn await_token<T>(&mut self, token: Token, list: fn(&mut Self) -> &mut Vec<(Token, T)>) -> T {
         for _ in 0..2_000 {
-            if let Some(found) =
-                self.replies.iter().position(|(reply_token, _)| *reply_token == token)
-            {
-                return self.replies.swap_remove(found).1;
+            if let Some(found) = list(self).iter().position(|(other, _)| *other == token) {
+                return list(self).swap_remove(found).1;
             }
             self.advance(Duration::from_millis(10));
         }
@@ -355,9 +371,7 @@ impl Cluster {
     pub(super) fn set(&mut self, node: usize, key: &str, seconds: u64) -> bool {
         let expiry = Deadline::Ends(Ends::At((self.wall(node).0 + seconds * 1_000) as i64));
         let set = Operation::set(key, "value", expiry);
-        let moment = Moment { wall: self.wall(node), dice: self.request_count };
-        let reply = self.request(node, Request::Operate { operation: &set, moment });
-        matches!(reply, Reply::Operated { answer: Answer::Ok, .. })
+        self.submit(node, &set).answer == Ok(Answer::Ok)
     }
 
     pub(super) fn get(&mut self, node: usize, key: &str) -> Answer {

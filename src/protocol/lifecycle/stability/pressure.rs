@@ -14,7 +14,7 @@ use super::Collection;
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::state::Replicated;
-use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::event::Notice;
 
 /// The percentage of the memory or disk limit from which absent members are retired early. The rest takes new writes
 /// until the garbage is freed.

@@ -18,9 +18,8 @@ use crate::protocol::strong::late;
 use crate::protocol::strong::log::decode_entry;
 use crate::protocol::strong::log::{BaseStatus, DecodedCall, InstallResult, Log};
 use crate::protocol::strong::requests::Requester;
-use crate::protocol::wire::event::Distrust;
+use crate::protocol::wire::event::{Distrust, Notice};
 use crate::protocol::wire::ledger::Entry;
-use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{Install, StrongEvent};
 
 impl InputHandler<'_> {

@@ -7,7 +7,7 @@
 use super::Log;
 use super::role::Role;
 use crate::protocol::state::Replicated;
-use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::event::Notice;
 
 impl Log {
     /// Why this shard has stopped and what to do, if it has.

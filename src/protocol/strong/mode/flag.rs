@@ -32,9 +32,9 @@ use crate::protocol::model::majority::RUNNING_MIN;
 use crate::protocol::strong::context::{Context, View};
 use crate::protocol::strong::voters::{Voters, depends_on_present_voters};
 use crate::protocol::wire::declaration::ModeRequest;
+use crate::protocol::wire::event::Notice;
 use crate::protocol::wire::hard_state::{FlagChange, StoredFlag};
 use crate::protocol::wire::ledger::Phase;
-use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::switch::SwitchOrder;
 use crate::text::counted;
 

@@ -43,9 +43,9 @@ use crate::protocol::strong::context::{
 };
 use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::voters::{Voters, fault_tolerance};
+use crate::protocol::wire::event::Notice;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Entry, Phase};
-use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// How long the first voter in the voter set waits before it takes over an unfinished switch. The second waits twice as

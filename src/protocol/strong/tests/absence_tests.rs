@@ -392,12 +392,14 @@ fn switch_among_changing_members(seed: u64) {
     assert!(!has_split_logs(&fleet), "seed {seed}");
     for machine in 0..5 {
         let reply = fleet.cluster.try_write(machine, "last", "1");
-        assert!(matches!(reply, Reply::Written { .. }), "seed {seed}: {reply:?}");
+        assert!(reply.is_written(), "seed {seed}: {reply:?}");
     }
     fleet.cluster.converge();
     // Every acknowledged write must survive. Only a write of eventual mode (an even epoch) may be an orphan.
     for (step, token) in writes {
-        if let Some(Reply::Written { stamp, .. }) = fleet.cluster.replies.remove(&token) {
+        if let Some((stamp, _)) =
+            fleet.cluster.replies.remove(&token).and_then(|it| it.last_write())
+        {
             let key = format!("w{step}");
             let mut orphans = (0..5).flat_map(|it| fleet.shard(it).orphans());
             let is_orphan =

@@ -59,7 +59,7 @@ impl BusyCluster {
         self.writes += 1;
         let token = self.cluster.submit_set(self.primary, "key", &self.writes.to_string());
         let (reply, took) = self.timed_reply(token);
-        assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
+        assert!(reply.is_written(), "{reply:?}");
         (took, self.contacted.borrow().len())
     }
 
@@ -70,7 +70,7 @@ impl BusyCluster {
     }
 
     /// Waits for a reply. Returns it, and how long it took.
-    fn timed_reply(&mut self, token: Token) -> (Reply, Duration) {
+    fn timed_reply(&mut self, token: Token) -> (Outcome, Duration) {
         let began = self.cluster.now;
         while !self.cluster.replies.contains_key(&token) {
             assert!(self.cluster.now.since(began) < Duration::from_secs(10), "no answer");
@@ -139,7 +139,7 @@ fn delayed_decisions_do_not_slow_a_backups_clients() {
     // The primary begins another slot meanwhile. No other voter has recorded it, so the read does not wait for it.
     busy.cluster.submit_set(busy.primary, "other", "value");
     let answer = Answer::Bulk(busy.writes.to_string().into());
-    assert_eq!(busy.timed_reply(token), (Reply::Operated { answer, written: None }, 2 * HOP));
+    assert_eq!(busy.timed_reply(token), (Outcome::answered(answer), 2 * HOP));
 }
 
 /// `Request::Ask` asks a peer whether it holds a write. If the primary sends or receives such a query, it sends its
@@ -190,7 +190,7 @@ fn a_skipped_backup_does_not_delay_a_takeover() {
         busy.cluster.stop(busy.primary);
         let token = busy.cluster.submit_set(node, "key", "after");
         let (reply, took) = busy.timed_reply(token);
-        assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
+        assert!(reply.is_written(), "{reply:?}");
         assert!(
             took < Duration::from_millis(200),
             "{took:?} after {extra_writes}, skipped: {at_skipped}"

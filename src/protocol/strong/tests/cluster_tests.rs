@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::protocol::command::operation::Mode;
-use crate::protocol::command::operation::{Answer, Argument, Moment, Operation, Text};
+use crate::protocol::command::operation::{Answer, Argument, Expiry, Moment, Operation, Text};
 use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{Config, Durability};
 use crate::protocol::model::id::NodeId;
@@ -24,11 +24,11 @@ use crate::protocol::wire::boundary::Lane;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::boundary::{Input, Reply, Request};
 use crate::protocol::wire::codec;
-use crate::protocol::wire::event::Event;
+use crate::protocol::wire::event::{Event, Notice};
 use crate::protocol::wire::level::Levels;
 use crate::protocol::wire::message::Envelope;
 use crate::protocol::wire::message::Message;
-use crate::protocol::wire::outcome::Token;
+use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 
 /// What the test network does with a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,8 +60,11 @@ pub(super) struct Cluster {
     synced_pieces: BTreeMap<usize, usize>,
     /// The messages on their way, as (arrival time, sender, receiver, frame).
     pub(super) in_flight: VecDeque<(Time, NodeId, NodeId, Vec<u8>)>,
-    /// The replies that no test has taken yet.
-    pub(super) replies: BTreeMap<Token, Reply>,
+    /// The outcomes of tasks that no test has taken yet, without the details of failures.
+    pub(super) replies: BTreeMap<Token, Outcome>,
+    /// The same for the replies to requests, such as a switch.
+    pub(super) request_replies: BTreeMap<Token, Reply>,
+    pub(super) notices: Vec<(NodeId, Notice)>,
     pub(super) events: Vec<(NodeId, StrongEvent)>,
     /// A counter that makes tokens and seeds distinct.
     pub(super) serial: u64,
@@ -110,6 +113,8 @@ impl Cluster {
             synced_pieces: BTreeMap::new(),
             in_flight: VecDeque::new(),
             replies: BTreeMap::new(),
+            request_replies: BTreeMap::new(),
+            notices: Vec::new(),
             events: Vec::new(),
             serial: 0,
             cut: Vec::new(),
@@ -305,9 +310,6 @@ impl Cluster {
     pub(super) fn process_output(&mut self, node: usize, mut output: Output) {
         let Some(shard) = &mut self.shards[node] else { return };
         shard.finish(self.now, &mut output);
-        output
-            .reply
-            .extend(shard.completed_outcomes().drain(..).map(|(token, it)| (token, it.into())));
         for (_, reply) in &output.reply {
             // A node must have entered an epoch before it reports that epoch to a client.
             if let Reply::Switched(Switched::Done { epoch } | Switched::Already { epoch }) = reply {
@@ -349,10 +351,16 @@ impl Cluster {
                 }
             }
         }
-        self.replies.extend(output.reply);
+        self.request_replies.extend(output.reply);
+        for (token, mut outcome) in output.outcomes {
+            outcome.answer = outcome.answer.map_err(Failure::without_details);
+            self.replies.insert(token, outcome);
+        }
         for event in output.events {
-            if let Event::Strong(event) = event {
-                self.events.push((from, *event));
+            match event {
+                Event::Strong(event) => self.events.push((from, *event)),
+                Event::Notice(notice) => self.notices.push((from, notice)),
+                _ => {}
             }
         }
         if let Some(token) = sync_token
@@ -434,19 +442,36 @@ impl Cluster {
     pub(super) fn submit(&mut self, node: usize, operation: &Operation<'_>) -> Token {
         let elapsed_millis = self.now.as_nanos() / 1_000_000;
         let wall = self.wall(node).max(WallTime(elapsed_millis));
-        self.request(
-            node,
-            Request::Operate { operation, moment: Moment { wall, dice: self.serial } },
-        )
+        self.submit_at(node, operation, Some(Moment { wall, dice: self.serial }))
     }
 
-    pub(super) fn execute(&mut self, node: usize, operation: &Operation<'_>) -> Reply {
+    fn submit_at(
+        &mut self,
+        node: usize,
+        operation: &Operation<'_>,
+        moment: Option<Moment>,
+    ) -> Token {
+        let token = Token(1000 + self.serial);
+        self.serial += 1;
+        if self.shards[node].is_some() {
+            self.step(node, |shard, now, output| {
+                shard.execute(now, token, operation, moment, output)
+            });
+        }
+        token
+    }
+
+    pub(super) fn submit_delete(&mut self, node: usize, keys: &[&[u8]]) -> Token {
+        self.submit_at(node, &Operation::delete(keys), None)
+    }
+
+    pub(super) fn execute(&mut self, node: usize, operation: &Operation<'_>) -> Outcome {
         let token = self.submit(node, operation);
         self.await_reply(token)
     }
 
     pub(super) fn submit_set(&mut self, node: usize, key: &str, value: &str) -> Token {
-        self.request(node, Request::Set { key: key.as_bytes(), value: value.as_bytes() })
+        self.submit_at(node, &Operation::set(key, value, Expiry::None), None)
     }
 
     pub(super) fn submit_get(&mut self, node: usize, key: &str) -> Token {
@@ -488,10 +513,14 @@ impl Cluster {
         self.now = end;
     }
 
-    /// Advances time until the request with `token` has a reply, and returns it. Panics after 30 s.
-    pub(super) fn await_reply(&mut self, token: Token) -> Reply {
+    pub(super) fn await_reply(&mut self, token: Token) -> Outcome {
+        self.await_some(|cluster| cluster.replies.remove(&token))
+    }
+
+    /// Advances time until `take` returns a reply. Panics after 30 s.
+    fn await_some<T>(&mut self, take: impl Fn(&mut Self) -> Option<T>) -> T {
         for _ in 0..6_000 {
-            if let Some(reply) = self.replies.remove(&token) {
+            if let Some(reply) = take(self) {
                 return reply;
             }
             self.advance(Duration::from_millis(5));
@@ -557,7 +586,7 @@ impl Cluster {
 
     /// Waits for the outcome of a switch request.
     pub(super) fn await_switch(&mut self, token: Token) -> Switched {
-        match self.await_reply(token) {
+        match self.await_some(|cluster| cluster.request_replies.remove(&token)) {
             Reply::Switched(outcome) => outcome,
             other => panic!("{other:?}"),
         }
@@ -566,22 +595,22 @@ impl Cluster {
     pub(super) fn read(&mut self, node: usize, key: &str) -> Option<String> {
         let token = self.submit_get(node, key);
         match self.await_reply(token) {
-            Reply::Operated { answer: Answer::Bulk(value), .. } => {
+            Outcome { answer: Ok(Answer::Bulk(value)), .. } => {
                 Some(String::from_utf8(value).unwrap())
             }
-            Reply::Operated { answer: Answer::Nil, .. } => None,
+            Outcome { answer: Ok(Answer::Nil), .. } => None,
             other => panic!("{other:?} {:#?}", self.status()),
         }
     }
 
-    pub(super) fn try_write(&mut self, node: usize, key: &str, value: &str) -> Reply {
+    pub(super) fn try_write(&mut self, node: usize, key: &str, value: &str) -> Outcome {
         let token = self.submit_set(node, key, value);
         self.await_reply(token)
     }
 
     pub(super) fn write(&mut self, node: usize, key: &str, value: &str) {
         let reply = self.try_write(node, key, value);
-        assert!(matches!(reply, Reply::Written { .. }), "{reply:?} {:#?}", self.status());
+        assert!(reply.is_written(), "{reply:?} {:#?}", self.status());
     }
 
     /// Asserts that a read of `key` returns `value` at every node.

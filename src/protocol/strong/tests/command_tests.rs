@@ -28,12 +28,15 @@ impl Cluster {
                 (Task::new(context, step.unwrap().unwrap()), self.shards[node].as_mut().unwrap());
             let outcome =
                 shard.submit(self.now, Submission::new(Token(token), &task, moment), &mut output);
-            output.reply.extend(outcome.map(|it| (Token(token), it.into())));
+            output.outcomes.extend(outcome.map(|it| (Token(token), it)));
             self.serial += 1;
         }
         self.process_output(node, output);
         let answer = |(token, line)| match self.await_reply(Token(token)) {
-            Reply::Operated { answer, .. } => answer,
+            Outcome { answer: Ok(answer), .. } => answer,
+            Outcome { answer: Err(failure @ Failure::ScriptConflict(_)), .. } => {
+                Answer::Misread(failure.to_string().into())
+            }
             other => panic!("{line}: {other:?}"),
         };
         (first..).zip(lines).map(answer).collect()

@@ -28,11 +28,7 @@ fn follow_advice(
         let diagnosis = diagnose(fleet, advised);
         assert_ne!(diagnosis.service, Service::Waiting, "{diagnosis}");
         let reply = fleet.cluster.try_write(fleet.nodes[advised], "key", "value");
-        assert_eq!(
-            matches!(reply, Reply::Written { .. }),
-            diagnosis.is_serving(),
-            "{diagnosis}: {reply:?}"
-        );
+        assert_eq!(reply.is_written(), diagnosis.is_serving(), "{diagnosis}: {reply:?}");
         // A step asks to start `count` of `nodes`, or to restart them with a new flag.
         let (count, nodes, flag) = match &diagnosis.action {
             None => {

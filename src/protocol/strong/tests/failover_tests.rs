@@ -64,7 +64,7 @@ fn a_write_fails_over_when_the_link_to_its_voter_ends() {
         let token = cluster.submit_set(non_voter, "k", "v");
         cluster.stop(voters[voter_index]);
         let reply = cluster.await_reply(token);
-        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
+        assert!(!matches!(reply.answer, Err(Failure::Refused(_))), "{reply:?}");
         assert_eq!(cluster.read(non_voter, "k").as_deref(), Some("v"));
     }
 }
@@ -102,7 +102,7 @@ fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
     // The read arrives before the messages that the voter has missed.
     cluster.release_messages();
     let reply = cluster.await_reply(token);
-    assert!(matches!(reply, Reply::Operated { answer: Answer::Nil, .. }), "{reply:?}");
+    assert!(matches!(reply, Outcome { answer: Ok(Answer::Nil), .. }), "{reply:?}");
 }
 
 /// One voter loses its links to the other two, which still serve the non-voter's writes. Only when those two lose their
@@ -116,7 +116,7 @@ fn a_voter_without_a_quorum_causes_no_error_while_another_has_one() {
         max_increment_latency(&mut cluster, non_voter, 1..3);
         cluster.disconnect(voters[0], voters[1]);
         let token = cluster.submit_set(non_voter, "k", "v");
-        assert_eq!(cluster.await_reply(token), Reply::Refused(Refusal::NoQuorum));
+        assert_eq!(cluster.await_reply(token), Outcome::failed(Refusal::NoQuorum));
     }
 }
 
@@ -147,7 +147,7 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
         cluster.release_messages();
         let reply = cluster.await_reply(token);
         assert!(
-            matches!(reply, Reply::Written { stamp, .. } if stamp.epoch.is_strong() == was_applied),
+            reply.last_write().is_some_and(|(stamp, _)| stamp.epoch.is_strong() == was_applied),
             "{reply:?}"
         );
     }
@@ -164,7 +164,7 @@ fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
         cluster.on_strong_messages(move |from, _, _| {
             if from == node { TestDelivery::Held } else { TestDelivery::Arrives }
         });
-        assert_eq!(cluster.try_write(node, "door", "open"), Reply::Refused(Refusal::Unknown));
+        assert_eq!(cluster.try_write(node, "door", "open"), Outcome::failed(Refusal::Unknown));
         cluster.on_strong_messages(|_, _, _| TestDelivery::Arrives);
         let first_read = cluster.read(node, "door");
         cluster.release_messages();

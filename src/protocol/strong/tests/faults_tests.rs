@@ -23,7 +23,7 @@ fn three_members() -> Cluster {
 fn setnx(cluster: &mut Cluster, node: usize, key: &str, value: &str) -> Answer {
     let (key, value) = (Argument(key.as_bytes()), Argument(value.as_bytes()));
     match cluster.execute(node, &Operation::Text(Text::SetAbsent { key, value })) {
-        Reply::Operated { answer, .. } => answer,
+        Outcome { answer: Ok(answer), .. } => answer,
         other => panic!("{other:?}"),
     }
 }
@@ -95,7 +95,7 @@ fn a_fenced_member_that_restarts_writes_nothing_in_the_old_epoch() {
             cluster.connect(one, other);
         }
         let reply = cluster.await_reply(token);
-        let Reply::Written { stamp, .. } = reply else { panic!("{reply:?}") };
+        let Some((stamp, _)) = reply.last_write() else { panic!("{reply:?}") };
         assert_eq!(stamp.epoch, Epoch(3), "through the log");
         cluster.converge();
         cluster.assert_all_show_without_orphans("k", "too late");
@@ -411,10 +411,7 @@ fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
 fn session_tokens_stay_valid_across_epochs() {
     let mut cluster = Cluster::new(5, three_voters_without_push);
     let write_and_get_dot = |cluster: &mut Cluster, node: usize, key: &str, value: &str| -> Dot {
-        match cluster.try_write(node, key, value) {
-            Reply::Written { dot, .. } => dot,
-            other => panic!("{other:?}"),
-        }
+        cluster.try_write(node, key, value).last_write().unwrap().1
     };
     let mut written_dots = Vec::new();
     written_dots.push(("e0", write_and_get_dot(&mut cluster, 1, "e0", "value")));
@@ -471,9 +468,9 @@ fn tombstones_are_collected_across_the_fence() {
     (0..3).for_each(|other| cluster.disconnect(3, other));
     let keys: Vec<String> = (0..20).map(|number| format!("k{number}")).collect();
     let keys: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
-    let token = cluster.request(1, Request::Delete(&keys));
+    let token = cluster.submit_delete(1, &keys);
     let reply = cluster.await_reply(token);
-    assert!(matches!(reply, Reply::Written { changed: 20, .. }), "{reply:?}");
+    assert!(reply.answer == Ok(Answer::Integer(20)), "{reply:?}");
     assert_eq!(cluster.switch_without(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
     assert!((0..3).any(|node| cluster.shard(node).store().tombstones() > 0));
     cluster.write(0, "k3", "strong");
@@ -515,7 +512,7 @@ fn the_log_survives_a_live_voter_with_a_stuck_disk() {
         cluster.stuck_disks.insert(others[0]);
         // Only one voter can sync this write, so it may or may not survive.
         let reply = cluster.try_write(others[1], "k", "of one voter");
-        assert_eq!(reply, Reply::Refused(Refusal::Unknown));
+        assert_eq!(reply, Outcome::failed(Refusal::Unknown));
         cluster.stop(stuck);
         cluster.stop(others[0]);
         cluster.stuck_disks.clear();

@@ -52,7 +52,7 @@ fn assert_keeps_waiting(cluster: &mut Cluster, node: usize) {
     let requests = [cluster.submit_get(node, "k"), cluster.submit_set(node, "k", "lost")];
     for token in requests {
         let reply = cluster.await_reply(token);
-        assert!(matches!(reply, Reply::Refused(_)), "{reply:?}");
+        assert!(matches!(reply.answer, Err(Failure::Refused(_))), "{reply:?}");
     }
 }
 

@@ -34,7 +34,7 @@ fn a_minority_with_a_changed_flag_waits_until_it_is_cancelled() {
     for _ in 0..2 {
         fleet.restart(0, Some(Strong));
         let token = fleet.cluster.submit_get(0, "1");
-        assert_eq!(fleet.cluster.await_reply(token), Reply::Refused(Refusal::NotBegun));
+        assert_eq!(fleet.cluster.await_reply(token), Outcome::failed(Refusal::NotBegun));
         for machine in 0..3 {
             assert!(
                 fleet
@@ -127,8 +127,10 @@ fn the_most_senior_members_vote() {
             }
             fleet.assert_healthy_in(Strong);
             assert_eq!(voting_machines(&mut fleet), voters);
-            for shard in fleet.cluster.shards.iter_mut().flatten() {
-                assert!(format!("{:?}", shard.take_notices()).contains(text));
+            for shard in fleet.cluster.shards.iter().flatten() {
+                let notices =
+                    fleet.cluster.notices.iter().filter(|(node, _)| *node == shard.config().node);
+                assert!(format!("{:?}", Vec::from_iter(notices)).contains(text));
             }
         }
     }
@@ -143,10 +145,9 @@ fn every_change_of_the_voters_follows_seniority() {
     let request_voters = |fleet: &mut Fleet, voters, dry_run| {
         let order = SwitchOrder { voters: Some(voters), dry_run, ..SwitchOrder::to(Strong) };
         let token = fleet.cluster.request(0, Request::Switch(&order));
-        fleet.cluster.await_reply(token)
+        fleet.cluster.await_switch(token)
     };
-    let Reply::Switched(Switched::Possible { voters, .. }) = request_voters(&mut fleet, 3, dry_run)
-    else {
+    let Switched::Possible { voters, .. } = request_voters(&mut fleet, 3, dry_run) else {
         panic!("refused")
     };
     assert_eq!(voters, [5, 4, 3].map(Cluster::id));

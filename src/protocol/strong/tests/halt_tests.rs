@@ -63,7 +63,7 @@ fn unreadable_consensus_records_are_kept() {
     let shard = cluster.shard(1);
     assert!(shard.halt_reason().unwrap().contains("consensus records"));
     assert_eq!(shard.strong().log.records(), records);
-    assert_eq!(cluster.try_write(1, "k", "2"), Reply::Refused(Refusal::NoQuorum));
+    assert_eq!(cluster.try_write(1, "k", "2"), Outcome::failed(Refusal::NoQuorum));
     cluster.restart(1);
     assert_eq!(cluster.read(1, "k").as_deref(), Some("1"));
     assert_eq!(cluster.shard(1).hard_state().voter, voter);

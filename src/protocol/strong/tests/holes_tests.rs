@@ -25,7 +25,7 @@ fn a_hole_deletes_nothing() {
         }
         for number in [3, 4, 5] {
             let key = format!("k{number}");
-            cluster.request(number % 3, Request::Delete(&[key.as_bytes()]));
+            cluster.submit_delete(number % 3, &[key.as_bytes()]);
         }
         cluster.converge_after(Duration::from_secs(3));
         cluster

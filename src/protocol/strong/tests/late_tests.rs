@@ -50,7 +50,7 @@ fn only_the_returning_members_clients_wait_and_for_five_seconds_at_most() {
     go_online(&mut cluster);
     cluster.advance(Duration::from_secs(2));
     let began = cluster.now;
-    assert_eq!(cluster.try_write(LAPTOP, "k", "new"), Reply::Refused(Refusal::Switching));
+    assert_eq!(cluster.try_write(LAPTOP, "k", "new"), Outcome::failed(Refusal::Switching));
     assert_eq!(cluster.now.since(began).as_secs(), 5);
     assert_eq!(cluster.read(0, "k"), None, "a late write must not spread by gossip");
     cluster.restart(LAPTOP);

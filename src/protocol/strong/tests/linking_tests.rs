@@ -23,7 +23,7 @@ fn a_returning_voter_waits_for_its_other_links() {
     let write = cluster.submit_set(4, "k", "v");
     cluster.advance(SECOND / 2);
     cluster.connect(4, 1);
-    assert!(!matches!(cluster.await_reply(write), Reply::Refused(_)));
+    assert!(!matches!(cluster.await_reply(write).answer, Err(Failure::Refused(_))));
     assert_eq!(cluster.read(0, "k").as_deref(), Some("v"));
 }
 
@@ -33,7 +33,7 @@ fn a_minority_refuses_once_no_more_links_come_up() {
     let mut cluster = cluster_with_returning_voter();
     let start = cluster.now;
     for _ in 0..3 {
-        assert_eq!(cluster.try_write(4, "k", "v"), Reply::Refused(Refusal::NoQuorum));
+        assert_eq!(cluster.try_write(4, "k", "v"), Outcome::failed(Refusal::NoQuorum));
     }
     assert!(cluster.now.since(start) < 3 * SECOND / 2);
     assert_eq!(cluster.read(0, "k"), None);
@@ -56,7 +56,7 @@ fn a_forwarded_write_does_not_overtake_the_handshake() {
     cluster.advance(SECOND / 2);
     cluster.network = Box::new(|_, _, _| TestDelivery::Arrives);
     cluster.release_messages();
-    assert!(!matches!(cluster.await_reply(write), Reply::Refused(_)));
+    assert!(!matches!(cluster.await_reply(write).answer, Err(Failure::Refused(_))));
     assert_eq!(cluster.read(0, "k").as_deref(), Some("v"));
 }
 

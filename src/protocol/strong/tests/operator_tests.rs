@@ -102,7 +102,7 @@ impl Fleet {
         // Members retire an absent peer only if it blocks the collection of a tombstone.
         for node in writers.iter().map(|machine| self.nodes[*machine]) {
             self.cluster.write(node, "gone", "soon");
-            let token = self.cluster.request(node, Request::Delete(&[b"gone"]));
+            let token = self.cluster.submit_delete(node, &[b"gone"]);
             self.cluster.await_reply(token);
         }
         self.cluster.advance(Duration::from_secs(30));
@@ -229,8 +229,8 @@ impl Fleet {
             let key = self.keys_written.to_string();
             self.cluster.write(node, &key, &key);
             if self.keys_written.is_multiple_of(3) {
-                let token = self.cluster.request(node, Request::Delete(&[key.as_bytes()]));
-                assert!(matches!(self.cluster.await_reply(token), Reply::Written { .. }));
+                let token = self.cluster.submit_delete(node, &[key.as_bytes()]);
+                assert!(self.cluster.await_reply(token).is_written());
             }
             self.keys_written += 1;
         }

@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::protocol::strong::generation::{RecoveryPlan, RecoveryRefused};
-use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::event::Notice;
 
 const MODES: [Mode; 2] = [Mode::Strong, Mode::Eventual];
 /// Long enough for members to meet, resync and rejoin the voters.
@@ -49,7 +49,7 @@ fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
         }
         cluster.recover_to(0, mode);
         cluster.write(0, "new", "v");
-        cluster.request(0, Request::Delete(&[b"deleted"]));
+        cluster.submit_delete(0, &[b"deleted"]);
         cluster.advance(SETTLE_TIME);
         cluster.stop(0);
         (0..3).rev().for_each(|node| cluster.start(node));
@@ -58,10 +58,12 @@ fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
         for node in [1, 2] {
             assert!(cluster.holds_key(node, "deleted") && !cluster.holds_key(node, "new"));
             assert_eq!(cluster.begin_recovery(node, mode), Err(RecoveryRefused::Superseded));
-            assert_eq!(cluster.try_write(node, "stale", "v"), Reply::Refused(Refusal::NoQuorum));
-            let mut notices = cluster.shards[node].as_mut().unwrap().state_mut().take_notices();
-            notices.retain(|it| matches!(it, Notice::Warning(text) if text.contains("To rejoin")));
-            assert_eq!(notices.len(), 1);
+            assert_eq!(cluster.try_write(node, "stale", "v"), Outcome::failed(Refusal::NoQuorum));
+            let is_advice = |(from, notice): &&(NodeId, Notice)| {
+                *from == Cluster::id(node)
+                    && matches!(notice, Notice::Warning(text) if text.contains("To rejoin"))
+            };
+            assert_eq!(cluster.notices.iter().filter(is_advice).count(), 1);
         }
         for node in [1, 2] {
             cluster.restart_empty(node);

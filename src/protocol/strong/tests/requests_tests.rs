@@ -11,6 +11,7 @@ use crate::protocol::command::operation::{
     Answer, End, Ends, Keys, Lists, Mode, Refused as OperationRefused, SCANNED_MAX,
 };
 use crate::protocol::model::cell::KEY_BYTES_MAX;
+use crate::protocol::strong::event::Submission;
 use crate::protocol::strong::requests::{Requester, WAITING_MAX};
 
 /// One slot may write more than fits into one atomic append to the journal (see `Cluster::disks`), and a restarted
@@ -28,19 +29,17 @@ fn a_large_slot_survives_a_restart() {
         let (key, value) = (Argument(key.as_bytes()), Argument(b"v"));
         let operation = Operation::Text(Text::SetRange { key, offset: 60_000_000, value });
         let moment = Moment { wall: WallTime(5), dice: 0 };
-        let request = Request::Operate { operation: &operation, moment };
-        shard.handle(cluster.now, Input::Request(Token(token), request), &mut output);
+        shard.execute(cluster.now, Token(token), &operation, Some(moment), &mut output);
     }
     cluster.process_output(0, output);
     let answers: Vec<_> = (0..8).map(|token| cluster.await_reply(Token(token))).collect();
-    let has_written = |reply: &Reply| matches!(reply, Reply::Operated { written: Some(_), .. });
-    assert!(answers.iter().all(has_written));
+    assert!(answers.iter().all(Outcome::is_written));
     assert!(cluster.shard(0).ledger().slot > slot + 1);
     cluster.restart(0);
     for key in &keys {
         let length = Operation::Text(Text::Length(Argument(key.as_bytes())));
         let reply = cluster.execute(0, &length);
-        let Reply::Operated { answer: Answer::Integer(length), .. } = reply else {
+        let Outcome { answer: Ok(Answer::Integer(length)), .. } = reply else {
             panic!("{reply:?}");
         };
         assert_eq!(length, 60_000_001);
@@ -65,10 +64,7 @@ fn overlong_keys_are_refused() {
     cluster.stop(3);
     for operation in &operations {
         let reply = cluster.execute(1, operation);
-        let Reply::Operated { answer: Answer::Refused(refused), written: None } = reply else {
-            panic!("{operation:?}: {reply:?}");
-        };
-        assert_eq!(refused, OperationRefused::KeyTooLong);
+        assert_eq!(reply, Outcome::answered(OperationRefused::KeyTooLong.into()), "{operation:?}");
     }
     cluster.start(3);
     cluster.write(2, "c", "2");
@@ -90,11 +86,11 @@ fn writes_that_free_memory_succeed_at_the_limit() {
         Operation::Lists(Lists::Push { key, elements, end: End::Left, present: only_if_present })
     };
     // `LPUSH` creates the list. At the limit, even `LPUSHX` to that list is refused.
-    assert!(matches!(cluster.execute(0, &push(false)), Reply::Operated { written: Some(_), .. }));
+    assert!(cluster.execute(0, &push(false)).is_written());
     cluster.shards[0].as_mut().unwrap().limit_memory(Some(1));
-    assert_eq!(cluster.execute(0, &push(true)), Reply::Refused(Refusal::OutOfMemory));
+    assert_eq!(cluster.execute(0, &push(true)), Outcome::failed(Refusal::OutOfMemory));
     let pop = Operation::Lists(Lists::Pop { key, end: End::Left, count: None });
-    assert!(matches!(cluster.execute(0, &pop), Reply::Operated { written: Some(_), .. }));
+    assert!(cluster.execute(0, &pop).is_written());
 }
 
 /// One `SCAN` request examines a bounded number of keys, whatever its `COUNT`.
@@ -104,13 +100,10 @@ fn a_scan_is_bounded() {
     let keys: Vec<_> = (0..SCANNED_MAX + 10).map(|key| key.to_string()).collect();
     let value = Argument(b"v");
     let pairs = keys.iter().map(|key| (Argument(key.as_bytes()), value)).collect();
-    assert!(matches!(
-        cluster.execute(0, &Operation::Text(Text::SetMany(pairs))),
-        Reply::Operated { written: Some(_), .. }
-    ));
+    assert!(cluster.execute(0, &Operation::Text(Text::SetMany(pairs))).is_written());
     let scan = Keys::Scan { cursor: 0, count: u64::MAX, pattern: None, kind: None };
     let reply = cluster.execute(0, &Operation::Keys(scan));
-    let Reply::Operated { answer: Answer::Array(parts), .. } = reply else { panic!("{reply:?}") };
+    let Outcome { answer: Ok(Answer::Array(parts)), .. } = reply else { panic!("{reply:?}") };
     assert_ne!(parts[0], Answer::bulk("0"), "there is more");
     assert!(matches!(&parts[1], Answer::Array(names) if names.len() <= SCANNED_MAX));
 }
@@ -172,7 +165,7 @@ fn pipelined_writes_are_applied_in_order() {
     for node in 0..4 {
         for token in submit_pipelined_pushes(&mut cluster, node) {
             let reply = cluster.await_reply(token);
-            assert!(matches!(reply, Reply::Operated { written: Some(_), .. }), "{reply:?}");
+            assert!(reply.is_written(), "{reply:?}");
         }
         assert_eq!(applied_pushes(&mut cluster, node), (0..20).collect::<Vec<_>>());
     }
@@ -191,7 +184,7 @@ fn requests_forwarded_to_a_non_voter_are_redirected() {
     (ledger.voter_set, ledger.slot) = ([(Voter(901), Cluster::id(other))].into(), 0);
     for token in submit_pipelined_pushes(&mut cluster, node) {
         let reply = cluster.await_reply(token);
-        assert!(matches!(reply, Reply::Operated { written: Some(_), .. }), "{reply:?}");
+        assert!(reply.is_written(), "{reply:?}");
     }
     assert_eq!(applied_pushes(&mut cluster, node), (0..20).collect::<Vec<_>>());
 }
@@ -207,21 +200,24 @@ fn a_pipelined_read_keeps_its_position() {
     for node in [0, 3] {
         let mut output = Output::default();
         let shard = cluster.shards[node].as_mut().unwrap();
-        let get = Operation::Text(Text::Get(Argument(b"key")));
+        let get = Operation::Text(Text::Get(Argument(b"key"))).into();
         let token = |number: u64| Token(10_000 + 100 * node as u64 + number);
         for number in 0..20 {
             let value = number.to_string();
-            let set = Request::Set { key: b"key", value: value.as_bytes() };
-            shard.handle(cluster.now, Input::Request(token(2 * number), set), &mut output);
-            let get = Request::OperateInOrder { operation: &get, moment };
-            shard.handle(cluster.now, Input::Request(token(2 * number + 1), get), &mut output);
+            let set = Operation::set("key", value.as_str(), Expiry::None);
+            shard.execute(cluster.now, token(2 * number), &set, None, &mut output);
+            let get = Submission {
+                is_behind_write: true,
+                ..Submission::new(token(2 * number + 1), &get, moment)
+            };
+            assert_eq!(shard.submit(cluster.now, get, &mut output), None);
         }
         cluster.process_output(node, output);
         for number in 0..20 {
-            assert!(matches!(cluster.await_reply(token(2 * number)), Reply::Written { .. }));
+            assert!(cluster.await_reply(token(2 * number)).is_written());
             let answer = Answer::bulk(number.to_string());
             let reply = cluster.await_reply(token(2 * number + 1));
-            assert_eq!(reply, Reply::Operated { answer, written: None });
+            assert_eq!(reply, Outcome::answered(answer));
         }
     }
 }
@@ -264,9 +260,9 @@ fn writes_behind_an_unknown_outcome_are_refused() {
         let tokens = submit_pipelined_pushes(&mut cluster, node);
         let replies: Vec<_> = tokens.into_iter().map(|token| cluster.await_reply(token)).collect();
         let unknown_count =
-            replies.iter().take_while(|it| **it == Reply::Refused(Refusal::Unknown)).count();
+            replies.iter().take_while(|it| **it == Outcome::failed(Refusal::Unknown)).count();
         assert!(unknown_count > 0 && unknown_count < 20, "{replies:?}");
-        let busy = |reply: &Reply| *reply == Reply::Refused(Refusal::Busy);
+        let busy = |reply: &Outcome| *reply == Outcome::failed(Refusal::Busy);
         assert!(replies[unknown_count..].iter().all(busy), "{replies:?}");
         cluster.release_messages();
         cluster.advance(Duration::from_secs(5));
@@ -288,8 +284,7 @@ fn submit_pipelined_pushes(cluster: &mut Cluster, node: usize) -> Vec<Token> {
         let elements = vec![Argument(value.as_bytes())];
         let operation = Operation::push(key.as_str().into(), elements, End::Right);
         let moment = Moment { wall: WallTime(5), dice: 0 };
-        let request = Request::Operate { operation: &operation, moment };
-        shard.handle(cluster.now, Input::Request(*token, request), &mut output);
+        shard.execute(cluster.now, *token, &operation, Some(moment), &mut output);
     }
     cluster.process_output(node, output);
     tokens
@@ -299,8 +294,7 @@ fn submit_pipelined_pushes(cluster: &mut Cluster, node: usize) -> Vec<Token> {
 fn applied_pushes(cluster: &mut Cluster, node: usize) -> Vec<usize> {
     let key = format!("list{node}");
     let range = Operation::Lists(Lists::Range(key.as_str().into(), 0, -1));
-    let Reply::Operated { answer: Answer::Array(values), .. } = cluster.execute(node, &range)
-    else {
+    let Outcome { answer: Ok(Answer::Array(values)), .. } = cluster.execute(node, &range) else {
         panic!("no list");
     };
     let number = |value: &Answer| match value {
@@ -340,7 +334,7 @@ fn one_wrong_clock_does_not_affect_expiry() {
             assert_eq!(cluster.read(0, &key).as_deref(), Some("value"), "{clock_offsets:?}");
             cluster.advance(Duration::from_secs(12));
             let size = Operation::Keys(Keys::Size);
-            let Reply::Operated { answer, .. } = cluster.execute(2 - node, &size) else {
+            let Outcome { answer: Ok(answer), .. } = cluster.execute(2 - node, &size) else {
                 panic!("no size")
             };
             assert_eq!(answer, Answer::Integer(1), "{clock_offsets:?}");
@@ -358,20 +352,22 @@ fn refusing_very_many_requests_is_cheap() {
     cluster.on_drained(TestDelivery::Held);
     let switch_token = cluster.request_switch(0, Mode::Strong);
     cluster.run_until("the drain", |cluster| cluster.shard(0).posture() == Posture::Held);
-    let set = Request::Set { key: b"k", value: b"v" };
+    let set = Operation::set("k", "v", Expiry::None);
     let mut output = Output::default();
     let submit = |cluster: &mut Cluster, output: &mut Output, token| {
         let now = cluster.now;
         let shard = cluster.shards[0].as_mut().unwrap();
         // The high bit keeps these tokens apart from the harness's own.
-        shard.handle(now, Input::Request(Token(1 << 40 | token), set), output);
+        shard.execute(now, Token(1 << 40 | token), &set, None, output);
     };
     (0..WAITING_MAX as u64).for_each(|token| submit(&mut cluster, &mut output, token));
-    assert!(output.reply.is_empty(), "all are held");
+    assert!(output.outcomes.is_empty(), "all are held");
     for poll in 0..3 {
         let before = cluster.shard(0).strong().requests.recount_count;
         (0..10_000).for_each(|token| submit(&mut cluster, &mut output, 1 << 20 | token));
-        assert!(output.reply.drain(..).all(|(_, reply)| reply == Reply::Refused(Refusal::Busy)));
+        assert!(
+            output.outcomes.drain(..).all(|(_, reply)| reply == Outcome::failed(Refusal::Busy))
+        );
         assert_eq!(cluster.shard(0).strong().requests.recount_count, before + 1, "poll {poll}");
         cluster.now = cluster.now + POLL_INTERVAL;
     }
@@ -381,7 +377,7 @@ fn refusing_very_many_requests_is_cheap() {
     cluster.advance(Duration::from_secs(2));
     let replies =
         (0..WAITING_MAX as u64).filter_map(|token| cluster.replies.get(&Token(1 << 40 | token)));
-    let written = replies.filter(|reply| matches!(reply, Reply::Written { .. }));
+    let written = replies.filter(|reply| reply.is_written());
     assert_eq!(written.count(), WAITING_MAX);
 }
 
@@ -423,7 +419,7 @@ fn a_read_does_not_stall_on_an_abandoned_slot() {
     cluster.stop(primary);
     let since = cluster.now;
     let reply = cluster.await_reply(read);
-    assert!(matches!(reply, Reply::Operated { answer: Answer::Bulk(_), .. }), "{reply:?}");
+    assert!(matches!(reply, Outcome { answer: Ok(Answer::Bulk(_)), .. }), "{reply:?}");
     assert!(cluster.now.since(since) < Duration::from_secs(1));
 }
 
@@ -464,7 +460,7 @@ fn reads_fail_at_every_member_while_the_log_is_stuck() {
             cluster.advance(Duration::from_secs(1));
         }
         for read in [0, 1, 2, 3].map(|node| cluster.submit_get(node, "k")) {
-            assert_eq!(cluster.await_reply(read), Reply::Refused(Refusal::NoQuorum));
+            assert_eq!(cluster.await_reply(read), Outcome::failed(Refusal::NoQuorum));
         }
         cluster.release_messages();
         cluster.advance(Duration::from_secs(1));
@@ -490,7 +486,10 @@ fn a_write_is_refused_at_once_if_no_voter_has_space() {
             });
         }
         let began = cluster.now;
-        assert_eq!(cluster.try_write(non_voter, "b", "2"), Reply::Unwritable);
+        assert!(matches!(
+            cluster.try_write(non_voter, "b", "2").answer,
+            Err(Failure::Unwritable(_))
+        ));
         assert_eq!(cluster.read(non_voter, "a").as_deref(), Some("1"));
         assert!(cluster.now.since(began) < Duration::from_millis(500));
     }

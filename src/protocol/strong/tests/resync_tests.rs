@@ -43,7 +43,7 @@ fn the_last_member_keeps_its_data_through_a_resync() {
         cluster.stop(departing);
         let node = Cluster::id(departing);
         let retired = cluster.request(remaining, Request::Retire { node });
-        cluster.await_reply(retired);
+        assert!(cluster.request_replies.contains_key(&retired));
         cluster.request(remaining, Request::Rebuild);
         // A resync without any source ends after `LONELY_MAX`.
         cluster.advance(LONELY_MAX + Duration::from_secs(5));

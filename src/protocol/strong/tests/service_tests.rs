@@ -147,6 +147,6 @@ fn timeout_error(cluster: &mut Cluster, node: usize) -> String {
     shard.run_strong(now, call, output);
     // A request is held for at most 20 s.
     shard.run_strong(now + Duration::from_secs(21), StrongInput::Poll, output);
-    let (_, outcome) = shard.completed_outcomes().pop().unwrap();
+    let (_, outcome) = output.outcomes.pop().unwrap();
     outcome.answer.unwrap_err().to_string()
 }

@@ -13,19 +13,23 @@ fn set_latency(cluster: &mut Cluster, latency: Duration) {
 }
 
 /// Waits for a reply, which must come within `limit`.
-fn reply_within(cluster: &mut Cluster, token: Token, limit: Duration) -> Reply {
+fn reply_within(cluster: &mut Cluster, token: Token, limit: Duration) -> Outcome {
+    advance_until(cluster, limit, |cluster| cluster.replies.contains_key(&token));
+    cluster.await_reply(token)
+}
+
+fn advance_until(cluster: &mut Cluster, limit: Duration, has_reply: impl Fn(&Cluster) -> bool) {
     let deadline = cluster.now + limit;
-    while !cluster.replies.contains_key(&token) {
+    while !has_reply(cluster) {
         assert!(cluster.now <= deadline, "no reply in {limit:?}: {:#?}", cluster.status());
         cluster.advance(Duration::from_millis(10));
     }
-    cluster.await_reply(token)
 }
 
 fn write_within(cluster: &mut Cluster, node: usize, value: &str, limit: Duration) {
     let token = cluster.submit_set(node, "key", value);
     let reply = reply_within(cluster, token, limit);
-    assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
+    assert!(reply.is_written(), "{reply:?}");
 }
 
 fn find_primary(cluster: &Cluster) -> usize {
@@ -48,7 +52,7 @@ fn requests_take_a_few_round_trips_after_the_links_slow_down() {
             (0..nodes).map(|node| cluster.submit_set(node, "key", "contended")).collect();
         for token in tokens {
             let reply = reply_within(&mut cluster, token, 8 * SLOW_LATENCY);
-            assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
+            assert!(reply.is_written(), "{reply:?}");
         }
     }
 }
@@ -62,8 +66,10 @@ fn the_mode_switches_both_ways_on_slow_links() {
         for (epoch, to) in (1..).zip([Mode::Strong, Mode::Eventual, Mode::Strong]) {
             write_within(&mut cluster, 0, &epoch.to_string(), 7 * SLOW_LATENCY);
             let token = cluster.request_switch(nodes - 1, to);
-            let reply = reply_within(&mut cluster, token, 24 * SLOW_LATENCY);
-            assert_eq!(reply, Reply::Switched(Switched::Done { epoch: Epoch(epoch) }));
+            advance_until(&mut cluster, 24 * SLOW_LATENCY, |it| {
+                it.request_replies.contains_key(&token)
+            });
+            assert_eq!(cluster.await_switch(token), Switched::Done { epoch: Epoch(epoch) });
             cluster.advance(4 * SLOW_LATENCY);
             assert_eq!(cluster.read(1, "key"), Some(epoch.to_string()));
         }
@@ -95,7 +101,7 @@ fn a_far_member_does_not_delay_the_unknown_of_others() {
             });
             let token = cluster.submit_set(writer, "key", "in doubt");
             let reply = reply_within(&mut cluster, token, Duration::from_millis(4_900));
-            assert_eq!(reply, Reply::Refused(Refusal::Unknown), "role {role}, {is_far_voter}");
+            assert_eq!(reply, Outcome::failed(Refusal::Unknown), "role {role}, {is_far_voter}");
         }
     }
 }
@@ -139,7 +145,7 @@ fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
     let mut cluster = Cluster::new(3, default_config);
     set_latency(&mut cluster, SLOW_LATENCY);
     let token = cluster.request_switch(0, Mode::Strong);
-    reply_within(&mut cluster, token, 24 * SLOW_LATENCY);
+    advance_until(&mut cluster, 24 * SLOW_LATENCY, |it| it.request_replies.contains_key(&token));
     set_latency(&mut cluster, LAN_LATENCY);
     cluster.advance(4 * SLOW_LATENCY);
     write_within(&mut cluster, 1, "fast", 20 * LAN_LATENCY);

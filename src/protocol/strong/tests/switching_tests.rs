@@ -85,18 +85,18 @@ fn concurrent_requests_cause_one_switch() {
     let mut cluster = Cluster::new(3, default_config);
     let tokens = [0, 1, 2, 0].map(|node| cluster.request_switch(node, Mode::Strong));
     for token in tokens {
-        let reply = cluster.await_reply(token);
+        let reply = cluster.await_switch(token);
         let acceptable = [
             Switched::Done { epoch: Epoch(1) },
             Switched::Already { epoch: Epoch(1) },
             Switched::Underway,
         ];
-        assert!(acceptable.iter().any(|it| reply == Reply::Switched(it.clone())), "{reply:?}");
+        assert!(acceptable.contains(&reply), "{reply:?}");
     }
     assert!(cluster.status().iter().all(|it| it.epoch == 1), "{:?}", cluster.status());
     let dry = SwitchOrder { dry_run: true, ..SwitchOrder::to(Mode::Eventual) };
     let token = cluster.request(1, Request::Switch(&dry));
-    assert!(matches!(cluster.await_reply(token), Reply::Switched(Switched::Possible { .. })));
+    assert!(matches!(cluster.await_switch(token), Switched::Possible { .. }));
     assert!(cluster.status().iter().all(|it| it.epoch == 1));
 }
 
@@ -148,7 +148,7 @@ fn a_member_that_joins_during_a_switch_holds_its_writes() {
     (0..4).for_each(|node| cluster.connect(node, 4));
     cluster.await_switch(switch_token);
     let reply = cluster.await_reply(token);
-    assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
+    assert!(reply.is_written(), "{reply:?}");
     cluster.converge_after(Duration::from_secs(5));
     cluster.assert_all_show_without_orphans("new", "acknowledged");
 }
@@ -350,10 +350,9 @@ fn a_left_out_member_may_return_empty_during_a_switch() {
     cluster.advance(Duration::from_millis(6));
     cluster.disks[3].clear();
     cluster.start(3);
-    let reply = cluster.await_reply(token);
+    let reply = cluster.await_switch(token);
     // Node 3 may have returned before the switch began.
-    let acceptable =
-        matches!(reply, Reply::Switched(Switched::Done { .. } | Switched::CannotLeaveOut { .. }));
+    let acceptable = matches!(reply, Switched::Done { .. } | Switched::CannotLeaveOut { .. });
     assert!(acceptable, "{reply:?}");
     cluster.advance(Duration::from_secs(15));
     let switched = cluster.switch(1, Mode::Strong);
@@ -539,7 +538,7 @@ fn a_start_waits_for_its_voters() {
     let mut cluster = Cluster::partly_started(3, 2, strong_with_voters::<3>);
     assert_eq!(cluster.shard(0).strong_status().missing_to_start, 1);
     let (token, sent_at) = (cluster.submit_set(0, "a", "early"), cluster.now);
-    assert_eq!(cluster.await_reply(token), Reply::Refused(Refusal::NotBegun));
+    assert_eq!(cluster.await_reply(token), Outcome::failed(Refusal::NotBegun));
     assert!(cluster.now.since(sent_at) < Duration::from_secs(6));
     cluster.start(2);
     cluster.write(0, "a", "1");
@@ -649,7 +648,7 @@ fn a_node_with_configured_peers_does_not_start_strong_alone() {
         // `alone_after` is `None` for a node with configured peers.
         (config.starts_strong, config.voters, config.alone_after) = (true, 1, None);
     });
-    assert_eq!(cluster.try_write(0, "k", "0"), Reply::Refused(Refusal::NotBegun));
+    assert_eq!(cluster.try_write(0, "k", "0"), Outcome::failed(Refusal::NotBegun));
     cluster.start(1);
     for node in 0..2 {
         cluster.write(node, "k", "1");

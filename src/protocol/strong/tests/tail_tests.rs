@@ -123,7 +123,7 @@ fn a_voter_gets_the_replies_to_its_writes_in_truncated_slots() {
     cluster.release_messages();
     let reply = cluster.await_reply(token);
     let one = Answer::Bulk(b"1".to_vec());
-    assert!(matches!(&reply, Reply::Operated { answer, .. } if *answer == one), "{reply:?}");
+    assert!(reply.answer == Ok(one), "{reply:?}");
     assert!(cluster.events.contains(&(Cluster::id(slow), StrongEvent::Lagging)));
     cluster.converge();
     cluster.assert_all_show("k", "2");

@@ -15,7 +15,7 @@ fn a_switch_request_is_not_answered_from_a_stale_mode() {
     assert_eq!(cluster.switch(0, Mode::Eventual), Switched::Done { epoch: Epoch(2) });
     let token = cluster.request_switch(2, Mode::Strong);
     cluster.advance(Duration::from_secs(1));
-    assert!(cluster.replies.is_empty());
+    assert!(cluster.request_replies.is_empty());
     cluster.release_messages();
     assert_eq!(cluster.await_switch(token), Switched::Done { epoch: Epoch(3) });
     assert_eq!(cluster.switch(2, Mode::Strong), Switched::Already { epoch: Epoch(3) });
@@ -62,11 +62,11 @@ fn a_starting_node_waits_to_learn_the_mode() {
     cluster.start(3);
     let (write, read) = (cluster.submit_set(3, "new", "1"), cluster.submit_get(3, "k"));
     assert!(
-        matches!(cluster.await_reply(write), Reply::Written { stamp, .. } if stamp.epoch == Epoch(1))
+        cluster.await_reply(write).last_write().is_some_and(|(stamp, _)| stamp.epoch == Epoch(1))
     );
     let strong = Answer::Bulk(b"strong".to_vec());
     assert!(
-        matches!(cluster.await_reply(read), Reply::Operated { answer, .. } if answer == strong)
+        matches!(cluster.await_reply(read), Outcome { answer: Ok(answer), .. } if answer == strong)
     );
     assert_eq!(cluster.shard(3).orphans().count(), 0);
     // Without a peer, the node serves once that time has passed.

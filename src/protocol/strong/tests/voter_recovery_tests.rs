@@ -97,7 +97,10 @@ fn a_damaged_voter_waits_for_all_members() {
         let token = cluster.submit_set(voter, "k0", "lost");
         cluster.advance(Duration::from_secs(20));
         let reply = cluster.replies.remove(&token);
-        assert!(matches!(reply, None | Some(Reply::Refused(_))), "{reply:?}");
+        assert!(
+            reply.as_ref().is_none_or(|it| matches!(it.answer, Err(Failure::Refused(_)))),
+            "{reply:?}"
+        );
     }
 }
 

@@ -246,7 +246,10 @@ fn clients_do_not_notice_that_voters_change() {
         );
         for token in waiting {
             let reply = cluster.await_reply(token);
-            assert!(!matches!(reply, Reply::Refused(_)), "{voters} voters: {reply:?}");
+            assert!(
+                !matches!(reply.answer, Err(Failure::Refused(_))),
+                "{voters} voters: {reply:?}"
+            );
         }
     }
 }

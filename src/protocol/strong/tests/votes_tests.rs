@@ -20,7 +20,7 @@ fn hops_until_written(cluster: &mut Cluster, node: usize) -> Option<usize> {
     let token = cluster.submit_set(node, "key", "second");
     (1..20).find(|_| {
         cluster.advance(cluster.hop);
-        matches!(cluster.replies.get(&token), Some(Reply::Written { .. }))
+        cluster.replies.get(&token).is_some_and(Outcome::is_written)
     })
 }
 
@@ -73,7 +73,7 @@ fn slow_links_cost_two_round_trips() {
         // Ten steps of 41 ms have passed since that write, just over two round trips.
         if let Some(due) = write.checked_sub(9) {
             assert!(
-                matches!(cluster.replies.get(&tokens[due]), Some(Reply::Written { .. })),
+                cluster.replies.get(&tokens[due]).is_some_and(Outcome::is_written),
                 "write {due}"
             );
         }
@@ -91,8 +91,6 @@ fn high_first_round_trip_estimates_do_not_prevent_batching() {
     cluster.write(0, "key", "value");
     let before = cluster.status()[0].committed;
     let tokens: Vec<_> = (0..50).map(|_| cluster.submit_set(0, "key", "value")).collect();
-    tokens
-        .into_iter()
-        .for_each(|it| assert!(matches!(cluster.await_reply(it), Reply::Written { .. })));
+    tokens.into_iter().for_each(|it| assert!(cluster.await_reply(it).is_written()));
     assert!(cluster.status()[0].committed <= before + 3);
 }

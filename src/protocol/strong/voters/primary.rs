@@ -29,8 +29,8 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_28;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, View};
+use crate::protocol::wire::event::Notice;
 use crate::protocol::wire::ledger::Voter;
-use crate::protocol::wire::notice::Notice;
 
 /// Marks a `CostReport` among the side messages. The consensus library's messages have this released prefix too, and
 /// `Head::of` tells them from a report by the next byte.

@@ -24,8 +24,8 @@ use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::strong::context::{Context, View};
 use crate::protocol::strong::event::Effect;
+use crate::protocol::wire::event::Notice;
 use crate::protocol::wire::ledger::{InitialConfig, Phase};
-use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::StrongEvent;
 
 /// How long the quorum must be missing because of retired voters before the group is replaced. A removal of those

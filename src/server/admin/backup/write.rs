@@ -70,7 +70,7 @@ async fn restore_through_log(
             if let Some(why) = replica.growth_refusal() {
                 return Some(Outcome::failed(Failure::Text(why)));
             } else if guard.shard().is_full() {
-                return Some(Outcome::failed(Failure::OutOfMemory));
+                return Some(Outcome::failed(Refusal::OutOfMemory));
             }
             guard.change(|shard, now, output| {
                 let call = StrongInput::Call(Requester::Client(token, now), part.to_call(moment));
@@ -95,7 +95,7 @@ async fn restore_through_log(
                 "{key} has a value over the 16 MiB limit of strong mode; restore it after \
                  `quorumor mode eventual`"
             ),
-            Err(Failure::OutOfMemory) => RestoreRefused::OutOfMemory.to_string(),
+            Err(Failure::Refused(Refusal::OutOfMemory)) => RestoreRefused::OutOfMemory.to_string(),
             Err(failure) => failure.to_string(),
         };
         if may_be_partial {

@@ -143,7 +143,9 @@ impl Replica {
             // After a failed sync the outcomes are unknown: the writes are not durable, but they are in memory and
             // peers may have them.
             if !is_durable {
-                replies.iter_mut().for_each(|(_, reply)| *reply = Reply::Refused(Refusal::Unknown));
+                replies
+                    .iter_mut()
+                    .for_each(|(_, reply)| *reply = Reply::Failed(Refusal::Unknown.into()));
                 outcomes
                     .iter_mut()
                     .for_each(|(_, outcome)| *outcome = Outcome::failed(Refusal::Unknown));

@@ -39,9 +39,9 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::Notice;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::VOTERS_MAX;
-use crate::protocol::wire::notice::Notice;
 
 /// The time between two requests for readings, while this voter has enough valid ones.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);

@@ -29,9 +29,9 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::store::index::KeyId;
 use crate::protocol::strong::log::Log;
+use crate::protocol::wire::event::Notice;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Entry, Rewind};
-use crate::protocol::wire::notice::Notice;
 
 /// The least time for which the log must be ahead before a rewind, so that a delayed message cannot cause one.
 const CONFIRMATION_MIN: Duration = Duration::from_secs(2);
