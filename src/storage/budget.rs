@@ -68,10 +68,22 @@ impl Budget {
         (self.total - self.margin()) / 2 - self.state.min(self.state_bytes_max())
     }
 
-    /// Returns what each of `writer_count` nodes may have under way, so that a snapshot still fits if all do.
+    /// Whether a node has more under way than its share among `writer_count` nodes.
+    ///
+    /// Requests without an outcome share only the space above the limit. So a snapshot fits however late they arrive,
+    /// which matters because full voters cannot delete. Writes of eventual mode that the peers have not confirmed also
+    /// share the space below the limit, so that a far peer does not slow down a disk with much room.
     #[inline]
-    pub(crate) fn under_way_bytes_max(self, writer_count: usize) -> i64 {
-        Self { state: self.state_bytes_max(), ..self }.write_bytes_max() / writer_count as i64
+    pub(crate) fn is_share_used(
+        self,
+        writer_count: usize,
+        requests: i64,
+        unconfirmed: i64,
+    ) -> bool {
+        let (writers, limit) = (writer_count as i64, self.state_bytes_max());
+        let above_limit = Self { state: limit, ..self }.write_bytes_max();
+        requests * writers > above_limit
+            || (requests + unconfirmed) * writers > self.write_bytes_max()
     }
 
     pub(crate) fn state_bytes(self) -> i64 {

@@ -307,9 +307,13 @@ impl Space {
 
     /// Finds a quota and sizes the spare file, once the recovered state's estimate is known. Otherwise the first segment
     /// could be filled with more than a quota leaves beside the next snapshot.
+    ///
+    /// The recovered state counts as having fitted, since another node's snapshot may take its space just now.
     pub(crate) fn prepare(&self) {
+        self.former_limit.store(self.state.load(Relaxed) + 1, Relaxed);
         self.probe();
         self.make_room(0);
+        self.check_patience(Instant::now());
     }
 
     /// Whether writers wait for a probe, or a quota limits the node and may have been raised.

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use super::*;
+use crate::storage::budget::Budget;
 
 const NODES: usize = 3;
 
@@ -59,14 +60,18 @@ impl Cluster<'_> {
             }
             self.run_event();
         }
-        panic!("no {what}: {:#?}", Vec::from_iter(self.nodes.iter().map(Node::describe)));
+        panic!("no {what}: {:#?}", self.describe());
+    }
+
+    fn describe(&self) -> Vec<String> {
+        self.nodes.iter().map(Node::describe).collect()
     }
 
     fn must_wait(&self, index: usize, adds_data: bool) -> bool {
         let space = self.nodes[index].journal.space();
         let bytes = |link: &VecDeque<Write>| link.iter().map(|(_, value)| size(*value)).sum();
         let under_way = self.links[index].iter().map(bytes).max().filter(|_| !self.is_partitioned);
-        let is_share_used = under_way > Some(space.budget().under_way_bytes_max(NODES));
+        let is_share_used = space.budget().is_share_used(NODES, 0, under_way.unwrap_or(0));
         space.pressure() == Pressure::All
             || adds_data
                 && (space.pressure() == Pressure::Growth || space.awaits_probe() || is_share_used)
@@ -76,12 +81,11 @@ impl Cluster<'_> {
     fn write(&mut self, (key, value): Write) -> bool {
         let index = key as usize % NODES;
         self.run_until("end of a write's wait", |it| !it.must_wait(index, value.is_some()));
-        let node = &mut self.nodes[index];
-        if value.is_some() && node.journal.space().is_short() {
-            assert!(self.has_outgrown, "refused: {}", node.describe());
+        if value.is_some() && self.nodes[index].journal.space().is_short() {
+            assert!(self.has_outgrown, "node {index} refused: {:#?}", self.describe());
             return false;
         }
-        node.merge((key, value));
+        self.nodes[index].merge((key, value));
         (0..NODES)
             .filter(|to| *to != index)
             .for_each(|to| self.links[index][to].push_back((key, value)));
@@ -147,7 +151,6 @@ impl Cluster<'_> {
         let (mut node, lost) = self.nodes.remove(index).restart();
         lost.into_iter().for_each(|write| node.merge(write));
         self.nodes.insert(index, node);
-        self.has_outgrown |= self.nodes[index].journal.space().is_short() && self.disk.is_shared;
     }
 }
 
@@ -203,10 +206,17 @@ fn deletes_make_a_cluster_whole() {
     (0..6).for_each(run);
 }
 
-/// On a shared disk, the other two nodes can keep the space for so long that a node's snapshot does not fit. It then
-/// refuses writes, although the data fits.
+/// A node restarts, and the other two begin their snapshots before its first check.
 #[test]
-#[ignore = "about one history in 250 with a shared disk fails"]
-fn known_fault_journals_on_a_shared_disk_take_all_snapshots_space() {
+fn a_restarted_node_waits_for_its_siblings_snapshots() {
     (0..10).for_each(|_| run(600_349));
+}
+
+#[test]
+fn a_node_fills_a_tenth_of_an_empty_disk_before_its_peers_confirm() {
+    let budget = |state| Budget { total: 32 << 20, files: state, snapshot: state, state };
+    let (tenth, limit) = ((32 << 20) / 10, budget(0).state_bytes_max());
+    assert!(!budget(tenth).is_share_used(NODES, 0, tenth));
+    assert!(budget(limit).is_share_used(NODES, 0, tenth));
+    assert!(budget(0).is_share_used(NODES, tenth, 0), "requests in the log");
 }

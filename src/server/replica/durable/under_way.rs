@@ -1,8 +1,8 @@
 //! Keeps writers at several nodes from overfilling small disks together.
 //!
 //! A node judges a write by the data that it has, and cannot refuse its peers' writes. So each node limits what its
-//! clients have *under way*, which the other replicas do not count yet, to its share of the space that the budget leaves
-//! above the limit. Further writes that add data wait. Two things are under way:
+//! clients have *under way*, which the other replicas do not count yet, to its share of the space that the budget
+//! leaves. Further writes that add data wait. Two things are under way:
 //! - A request that has no outcome yet, in the log or at another node. `host::pending` counts those.
 //! - What clients' writes have added to a replica in eventual mode, until the peers confirm those writes.
 //!
@@ -32,9 +32,10 @@ impl Replica {
     #[inline]
     pub(super) fn is_share_used(&self) -> bool {
         self.durable.as_deref().is_some_and(|durable| {
-            let bytes = durable.unconfirmed_bytes.load(Relaxed) + self.host.pending.bytes();
-            let writers = durable.writer_count.load(Relaxed);
-            bytes > durable.journal.space().budget().under_way_bytes_max(writers)
+            let (writers, requests) =
+                (durable.writer_count.load(Relaxed), self.host.pending.bytes());
+            let unconfirmed = durable.unconfirmed_bytes.load(Relaxed);
+            durable.journal.space().budget().is_share_used(writers, requests, unconfirmed)
         })
     }
 
