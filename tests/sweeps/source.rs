@@ -36,28 +36,15 @@ fn sync(setup: Setup, links: Links, value_bytes: usize) -> Result<(Duration, usi
     Ok((cluster.now().since(begin), cluster.settle()?[2]))
 }
 
-fn sync_beside_a_slow_member(setup: Setup, bytes: usize) -> Result<(), Broken> {
-    let (time, _) = sync(setup, Links::ports(1_000).with_port(0, 4), bytes)?;
-    assert!(!time.is_zero() && time < 3 * SECOND, "{setup:?}, values of {bytes} B: {time:?}");
-    Ok(())
-}
-
 #[test]
 fn a_full_sync_moves_to_a_much_faster_member() -> Result<(), Broken> {
     for setup in Setup::ALL {
-        // The known fault below runs the case that is left out.
-        if !(setup.is_partitioned && setup.mode == Setup::SHARDS.mode) {
-            sync_beside_a_slow_member(setup, 4_000)?;
+        for bytes in [4_000, 1_000_000] {
+            let (time, _) = sync(setup, Links::ports(1_000).with_port(0, 4), bytes)?;
+            assert!(!time.is_zero() && time < 3 * SECOND, "{setup:?}, {bytes} B each: {time:?}");
         }
-        sync_beside_a_slow_member(setup, 1_000_000)?;
     }
     Ok(())
-}
-
-#[test]
-#[ignore = "known fault: a write at the slow member takes 0.5 s once the sync has ended"]
-fn known_fault_a_write_is_slow_after_a_full_sync_of_strong_shards() -> Result<(), Broken> {
-    sync_beside_a_slow_member(Setup::SHARDS, 4_000)
 }
 
 #[test]

@@ -126,7 +126,8 @@ impl Log {
             && self.learns_own_outcomes(hard_state)
             && self.has_quorum(state, peers, hard_state);
         let Some(voting) = self.role.voting_mut() else { return false };
-        voting.unanswered_requests.retain(|voter, _| ledger.voter_set.contains_key(voter));
+        // A voter that the ledger has removed stays the library's primary for many slots.
+        voting.unanswered_requests.retain(|voter, _| hard_state.node_of(*voter).is_some());
         if !is_due {
             voting.takeover = None;
             return false;

@@ -101,6 +101,33 @@ fn the_role_passes_to_a_reachable_voter_whichever_minority_is_gone() {
     }
 }
 
+/// The primary's node returns without its data, before the others have noticed that it was gone. It is linked, but
+/// its former vote answers nothing.
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn a_primary_that_returns_empty_is_replaced() -> Result<(), Fault> {
+    for (seed, has_shards) in (0..8).zip([false, true].into_iter().cycle()) {
+        let mut conditions = Conditions::new(3, Profile::builtin("lan").unwrap());
+        (conditions.seed, conditions.layout) =
+            (seed, Layout::new(1, 3).ok().filter(|_| has_shards));
+        let mut cluster = Cluster::new(conditions);
+        cluster.form(Mode::Strong)?;
+        cluster.pass(3_000 * MS)?;
+        let (primary, writer) = (cluster.succession()[0], cluster.succession()[1]);
+        let lost = cluster.replica(writer).strong().log().primary();
+        cluster.wipe(primary);
+        cluster.bring_back(primary)?;
+        cluster.wait_while(10_000 * MS, |it| {
+            let is_listed = it.replica(writer).ledger().voter_set.contains_key(&lost.unwrap());
+            Ok(is_listed.then(|| "the lost vote still counts".into()))
+        })?;
+        cluster.pass(FAILOVER_TIME_MAX)?;
+        assert_ne!(cluster.replica(writer).strong().log().primary(), lost, "seed {seed}");
+        cluster.settle()?;
+    }
+    Ok(())
+}
+
 /// Draws the number of voters, the minority, the far voter and the load.
 fn fail_over_at_random(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
