@@ -140,13 +140,24 @@ impl Case {
         cluster.settle()?;
         Ok(outcome)
     }
+
+    /// Describes the run, unless the slow peer has caught up long before the load ends, with under twice the values'
+    /// bytes.
+    fn miss(self, interval: Duration, is_eager: bool, seed: u64) -> Result<Option<String>, Broken> {
+        let outcome = self.run(interval, is_eager, seed)?;
+        let overhead = 1.0 + OVERHEAD_BYTES as f64 / self.value_bytes as f64;
+        let is_missed =
+            outcome.copies * overhead >= 2.0 || outcome.longest > 4 * self.absence + 5 * SECOND;
+        Ok(is_missed.then(|| format!("{self:?}, every {interval:?}, seed {seed}: {outcome:?}")))
+    }
 }
 
 /// Returns each interval with each seed.
 fn runs(default_seeds: u64) -> impl Iterator<Item = (Duration, u64)> {
-    let seeds = std::env::var("QUORUMOR_TEST_SEEDS")
-        .map_or(default_seeds, |it| it.parse().expect("a number"));
-    (1..=seeds).flat_map(|seed| [100 * MS, SECOND].map(|interval| (interval, seed)))
+    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let first = number("QUORUMOR_TEST_SEED", 1);
+    (first..first + number("QUORUMOR_TEST_SEEDS", default_seeds))
+        .flat_map(|seed| [100 * MS, SECOND].map(|interval| (interval, seed)))
 }
 
 #[test]
@@ -215,7 +226,7 @@ fn rounds_alone_keep_up_on_a_far_link() -> Result<(), Broken> {
         Case { is_uplink: true, ..far },
         Case { absence: 4 * SECOND, ..far },
     ];
-    check_catching_up(&cases, false, || runs(1))
+    check_catching_up(&cases, false, 1)
 }
 
 #[test]
@@ -226,36 +237,43 @@ fn a_non_voter_catches_up_under_load() -> Result<(), Broken> {
         Case { is_restarted: true, ..NON_VOTER },
         Case { round_trip: 100 * MS, ..NON_VOTER },
     ];
-    check_catching_up(&cases, true, || runs(1))
+    check_catching_up(&cases, true, 1)
 }
 
 #[test]
 fn a_non_voter_of_several_shards_catches_up_under_load() -> Result<(), Broken> {
     let case = Case { shards: Some(4), ..NON_VOTER };
-    check_catching_up(&[case], true, || runs(1).filter(|(interval, _)| *interval == SECOND))
+    check_catching_up(&[case], true, 2)
 }
 
+/// Each seed draws one of the two cases in which rounds bring the writes, with its load, layout and link.
 #[test]
-#[ignore = "known fault: up to 2.4 copies cross the link, since each shard asks two peers before it sees the queue"]
-fn known_fault_frequent_rounds_of_several_shards_flood_a_non_voter() -> Result<(), Broken> {
-    let case = Case { shards: Some(4), ..NON_VOTER };
-    check_catching_up(&[case], true, || runs(4).filter(|(interval, _)| *interval < SECOND))
+#[ignore = "runs 1,000 seeds, from QUORUMOR_TEST_SEED"]
+fn random_narrow_links_catch_up() {
+    let runs = runs(1_000).filter(|(interval, _)| *interval == SECOND);
+    let misses = Vec::from_iter(runs.filter_map(|(_, seed)| {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let is_eager = rng.bool();
+        let case = Case {
+            shards: rng.choice([None, None, Some(4)])?,
+            value_bytes: rng.choice([500, 4_000, 4_000])?,
+            percent: 33.0 + 17.0 * rng.f64(),
+            round_trip: rng.choice([DOWNLINK.round_trip, 100 * MS])?,
+            absence: rng.u32(u32::from(is_eager)..=4) * SECOND,
+            is_restarted: rng.bool(),
+            ..if is_eager { NON_VOTER } else { DOWNLINK }
+        };
+        let interval = rng.choice([100 * MS, SECOND])?;
+        case.miss(interval, is_eager, seed).unwrap_or_else(|it| Some(format!("{seed}: {it:?}")))
+    }));
+    assert!(misses.is_empty(), "{misses:#?}");
 }
 
-/// The slow peer must have caught up long before the load ends, with under twice the values' bytes.
-fn check_catching_up<R: Iterator<Item = (Duration, u64)>>(
-    cases: &[Case],
-    is_eager: bool,
-    runs: impl Fn() -> R,
-) -> Result<(), Broken> {
+fn check_catching_up(cases: &[Case], is_eager: bool, seeds: u64) -> Result<(), Broken> {
     let mut misses = Vec::new();
     for case in cases {
-        for (interval, seed) in runs() {
-            let outcome = case.run(interval, is_eager, seed)?;
-            let overhead = 1.0 + OVERHEAD_BYTES as f64 / case.value_bytes as f64;
-            if outcome.copies * overhead >= 2.0 || outcome.longest > 4 * case.absence + 5 * SECOND {
-                misses.push(format!("{case:?}, every {interval:?}, seed {seed}: {outcome:?}"));
-            }
+        for (interval, seed) in runs(seeds) {
+            misses.extend(case.miss(interval, is_eager, seed)?);
         }
     }
     assert!(misses.is_empty(), "{misses:#?}");

@@ -31,6 +31,10 @@ const HANDSHAKE_REQUESTS_MAX: usize = 16;
 /// every second.
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 
+/// How far the pause between handshake requests grows where rounds are more frequent than this. A handshake that is
+/// late waits in an ordered stream, so a repeat cannot overtake it, and only adds to the queue of a narrow link.
+const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(1);
+
 /// How many times this node rewrites its roster entry for one peer after a tie of their Lamport counters.
 ///
 /// Suppose that a peer does not know this node's entry. If the peer's counter is above the entry's, another member's
@@ -49,6 +53,10 @@ pub(crate) struct HandshakeEffect {
     /// Whether the link has just become open both ways. It is also set if the link is open both ways, and the peer has
     /// just become willing to send its writes again.
     pub(crate) is_newly_open: bool,
+}
+
+fn backoff(interval: Duration, doublings: u32) -> Duration {
+    interval * (1 << doublings.min(BACKOFF_DOUBLINGS_MAX))
 }
 
 impl Gossip {
@@ -306,10 +314,15 @@ impl Gossip {
         Some(link.clearance)
     }
 
-    /// Whether the peer is linked, and was not asked for a handshake within the last round interval.
+    /// Whether the peer is linked, and may be asked for a handshake again. The pause is one round interval, and doubles
+    /// with each request that has not opened the link, up to [`REQUEST_PAUSE_MAX`].
     pub(crate) fn is_handshake_due(&self, state: &Replicated, now: Time, peer: NodeId) -> bool {
-        let is_due = |requested_at| now.since(requested_at) >= state.config().interval;
-        self.peers.live(peer).is_some_and(|link| link.handshake_requested_at.is_none_or(is_due))
+        let interval = state.config().interval;
+        self.peers.live(peer).is_some_and(|link| {
+            let backoff = backoff(interval, link.handshake_request_count.saturating_sub(1));
+            let pause = backoff.min(REQUEST_PAUSE_MAX).max(interval);
+            link.handshake_requested_at.is_none_or(|at| now.since(at) >= pause)
+        })
     }
 
     /// Returns the peers whose links are not open both ways and that are due for another handshake request. Those that
@@ -318,8 +331,7 @@ impl Gossip {
         let interval = state.config().interval;
         let is_due = |peer: &NodeId| {
             self.peers.live(*peer).is_some_and(|link| {
-                let backoff =
-                    interval * (1 << link.handshake_request_count.min(BACKOFF_DOUBLINGS_MAX));
+                let backoff = backoff(interval, link.handshake_request_count);
                 !(link.accepts_writes && link.sends_writes)
                     && link.handshake_requested_at.is_none_or(|at| now.since(at) >= backoff)
             })

@@ -11,7 +11,8 @@ pub(crate) struct Partner {
     pub(crate) peer: NodeId,
     /// Whether a round was opened. It is not if the link is closed to writes in both directions.
     pub(crate) has_round: bool,
-    /// Whether the link does not yet carry writes in both directions, which only a handshake can change.
+    /// Whether the link does not yet carry writes in both directions, which only a handshake can change, and a
+    /// request for one is due by the next round.
     pub(crate) needs_handshake: bool,
 }
 
@@ -52,7 +53,9 @@ impl Gossip {
         if !is_closed {
             self.open_timed_rounds(state, now, peer, output);
         }
-        Some(Partner { peer, has_round: !is_closed, needs_handshake: !is_open_both_ways })
+        let needs_handshake =
+            !is_open_both_ways && self.is_handshake_due(state, now + interval, peer);
+        Some(Partner { peer, has_round: !is_closed, needs_handshake })
     }
 
     /// Applies a changed interval and fan-out from the configuration: chooses the push targets anew, and reschedules
