@@ -29,7 +29,7 @@ use super::exit::print;
 use super::instance::{Instance, InstanceFlag};
 use super::settings::parse;
 use crate::api::http::HEADER;
-use crate::embed::password::{PasswordError, PasswordForms, find_password, read_password};
+use crate::embed::password::{PasswordError, PlainPassword, find_password, read_password};
 use crate::system::advice::quoted;
 use crate::task;
 use crate::text;
@@ -175,13 +175,13 @@ pub(super) struct Credentials {
 
     /// The password that an earlier request has found in the node's data directory.
     #[arg(skip)]
-    found: Arc<OnceLock<PasswordForms>>,
+    found: Arc<OnceLock<PlainPassword>>,
 }
 
 impl Credentials {
     pub(super) fn password(&self) -> Result<Option<Vec<u8>>, PasswordError> {
         let given = self.password_file.as_deref().map(read_password).transpose()?;
-        Ok(given.or_else(|| self.found.get().cloned()).map(|it| it.decoded))
+        Ok(given.or_else(|| self.found.get().cloned()).map(|it| it.0))
     }
 }
 
@@ -285,7 +285,7 @@ pub(super) struct Connection {
     sender: hyper::client::conn::http1::SendRequest<Body>,
     address: SocketAddr,
     password: Option<Vec<u8>>,
-    found_password: Arc<OnceLock<PasswordForms>>,
+    found_password: Arc<OnceLock<PlainPassword>>,
     /// The task that performs hyper's I/O. Dropping the connection cancels it.
     driver: Option<task::JoinHandle<hyper::Result<()>>>,
 }
@@ -359,7 +359,7 @@ impl Connection {
         let found =
             status["data"].as_str().and_then(|it| find_password(Path::new(it), self.address));
         let found = found.ok_or(denial)?;
-        self.password = Some(self.found_password.get_or_init(|| found).decoded.clone());
+        self.password = Some(self.found_password.get_or_init(|| found).0.clone());
         self.sender.ready().await?;
         self.request(method, path, None).await
     }

@@ -101,12 +101,6 @@ struct ConflictSide {
 pub(super) async fn run(args: ConflictsArgs) -> Exit {
     let (json, response) = match fetch_conflicts(&args).await {
         Ok(response) => response,
-        Err(FetchError::Refused(hyper::StatusCode::METHOD_NOT_ALLOWED, _)) => {
-            return Exit::Failed.because(format!(
-                "{}: this needs a node of release 0.7.0 or later",
-                args.peer.http
-            ));
-        }
         Err(error) => return error.report(&args.peer.http),
     };
     let ConflictsResponse { conflicts, dropped, unanswered } = response;

@@ -59,6 +59,7 @@ const NODE_FLAGS: [Group; 8] = [
             "discovery",
             "cluster",
             "wire-level",
+            "simulated-wire-level",
             "ready-file",
         ],
     ),

@@ -37,7 +37,7 @@ use crate::api::resp::listener::RespListener;
 use crate::api::resp::settings::{CLIENTS_MAX, Settings as RespSettings};
 use crate::api::resp::tls::Tls;
 use crate::embed::DRAIN_TIMEOUT;
-use crate::embed::password::PasswordForms;
+use crate::embed::password::PlainPassword;
 use crate::net::invitation::Code;
 use crate::server::{Node, NodeConfig, StartError};
 use crate::storage::{StorageError, lock_holder};
@@ -253,7 +253,7 @@ pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
 async fn start_prepared(
     settings: &Settings,
     mut config: NodeConfig,
-    password: Option<PasswordForms>,
+    password: Option<PlainPassword>,
 ) -> Result<Node, Exit> {
     if let Some(password) = password.filter(|_| config.secret.is_none()) {
         config.password_key = Some(password.link_key().await);

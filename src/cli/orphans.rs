@@ -21,8 +21,8 @@ use super::exit::printed;
 use crate::protocol::model::cell::WRITE_BYTES_MAX;
 use crate::text::counted;
 
-/// How many characters of a key or value the text output shows.
-const SHOWN_CHARS_MAX: usize = 256;
+/// How many bytes of a key or value the text output shows.
+const SHOWN_BYTES_MAX: usize = 256;
 
 /// The maximum line length: the largest write, each byte of which may be encoded as two.
 const LINE_BYTES_MAX: usize = 2 * WRITE_BYTES_MAX;
@@ -191,26 +191,19 @@ fn format_orphan(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
         ["key", "field", "value"].map(|name| argument(name).unwrap_or_default());
     let is_reapplied = orphan.get("adopted").and_then(Value::as_bool) == Some(true);
     let state = if is_reapplied { "reapplied" } else { "not applied" };
-    // A node of 0.6.0 sends only the exact stamp.
-    let stamp = orphan.get("stamp_text").and_then(Value::as_str).unwrap_or(text("stamp"));
+    let stamp = text("stamp_text");
     let change = text("change");
     Ok(Some(format!("{stamp}  {state:<14}  {change}{key}{field}{value}\n")))
 }
 
 /// Quotes a key or value. A long one is truncated and followed by its full size.
 fn quoted(value: &Value) -> Option<String> {
-    let (text, shown_bytes, total_bytes) = match value {
-        Value::String(text) => {
-            let shown: String = text.chars().take(SHOWN_CHARS_MAX).collect();
-            (format!("{shown:?}"), shown.len(), text.len())
-        }
-        _ => {
-            let bytes = BASE64.decode(value.get("base64")?.as_str()?.as_bytes()).ok()?;
-            let shown = bytes.get(..SHOWN_CHARS_MAX).unwrap_or(&bytes);
-            (format!("\"{}\"", shown.escape_ascii()), shown.len(), bytes.len())
-        }
+    let bytes = match value {
+        Value::String(text) => text.clone().into_bytes(),
+        _ => BASE64.decode(value.get("base64")?.as_str()?.as_bytes()).ok()?,
     };
-    Some(if shown_bytes < total_bytes { format!("{text}… ({total_bytes} bytes)") } else { text })
+    let (text, length) = (crate::text::quoted_start(&bytes, SHOWN_BYTES_MAX), bytes.len());
+    Some(if length > SHOWN_BYTES_MAX { format!("{text} ({length} bytes)") } else { text })
 }
 
 #[cfg(test)]
@@ -234,10 +227,10 @@ mod tests {
         );
         let bytes = serde_json::json!({"base64": "/wA="});
         assert_eq!(orphan(bytes, Value::Null), format!("{prefix} \"\\xff\\x00\"\n"));
-        let (long, shown) = ("é".repeat(300), "é".repeat(SHOWN_CHARS_MAX));
+        let (long, shown) = ("é".repeat(300), "é".repeat(SHOWN_BYTES_MAX / 2));
         assert_eq!(
             orphan("k".into(), long.into()),
-            format!("{prefix} \"k\" \"{shown}\"… (600 bytes)\n")
+            format!("{prefix} \"k\" \"{shown}\"... (600 bytes)\n")
         );
         for end in ["[\n", "]\n"] {
             assert_eq!(format_orphan(end.as_bytes()).unwrap(), None);

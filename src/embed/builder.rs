@@ -10,7 +10,7 @@ use self::enrollment::Enrollment;
 use super::db::{Db, Listeners};
 use super::error::Error;
 use super::inviter::Inviter;
-use super::password::{PasswordForms, PasswordRecord, read_password};
+use super::password::{PasswordRecord, PlainPassword, read_password};
 use crate::api::http::{HttpAccess, HttpListener};
 use crate::api::resp::listener::{OpenError, RespListener};
 use crate::api::resp::settings::Settings;
@@ -60,7 +60,7 @@ pub struct Builder {
     replicas: Option<usize>,
     redis: Option<SocketAddr>,
     http: Option<SocketAddr>,
-    password: Option<PasswordForms>,
+    password: Option<PlainPassword>,
 }
 
 impl Builder {
@@ -212,7 +212,7 @@ impl Builder {
     /// password. The default is the password file with which `quorumor node` has used the data directory, if any.
     pub fn password(self, password: impl AsRef<[u8]>) -> Self {
         let decoded = password.as_ref().to_vec();
-        Self { password: Some(PasswordForms { raw: decoded.clone(), decoded }), ..self }
+        Self { password: Some(PlainPassword(decoded)), ..self }
     }
 
     /// Recovers the data directory, opens the listeners and begins to dial. It does not wait for peers.
@@ -264,7 +264,7 @@ impl Builder {
     }
 
     /// Reads the password file that the data directory remembers.
-    fn remembered_password(&self) -> Result<Option<PasswordForms>, String> {
+    fn remembered_password(&self) -> Result<Option<PlainPassword>, String> {
         let record = self.data_dir.as_deref().map(PasswordRecord::read).transpose()?.flatten();
         let file = record.and_then(|it| it.file);
         file.as_deref().map(read_password).transpose().map_err(|error| error.to_string())
@@ -306,7 +306,7 @@ impl Builder {
             "discovery needs `create`, `join` or `secret_file`, and a `listen` address that is not loopback"
         } else if self.durability == Some(Durability::Always) && self.data_dir.is_none() {
             "`sync_every_write` needs `data_dir`"
-        } else if self.password.as_ref().is_some_and(|password| password.decoded.is_empty()) {
+        } else if self.password.as_ref().is_some_and(|password| password.0.is_empty()) {
             "the password is empty"
         } else {
             return Ok(());
@@ -360,7 +360,7 @@ impl Builder {
             let text = format!("cannot listen for {what} on {address}: {cause}");
             Error::start(std::io::Error::new(cause.kind(), text))
         };
-        let password = self.password.as_ref().map(PasswordForms::verifier);
+        let password = self.password.as_ref().map(PlainPassword::verifier);
         if let Some(address) = self.redis {
             let settings = Settings { password: password.clone(), ..Settings::default() };
             let listener = RespListener::open(node.clone(), address, settings)

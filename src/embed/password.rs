@@ -23,17 +23,12 @@ use crate::{task, text};
 /// The name of `password.blob`, without its extension.
 const BLOB_NAME: &str = "password";
 
-/// How many leading bytes of a password file are used. Clients of 0.1.0 send only this prefix.
+/// How many leading bytes of a password file are used.
 const PASSWORD_BYTES_MAX: usize = 4096;
 
-/// The two forms of a password that a node accepts.
+/// A password, as a user would type it.
 #[derive(Clone)]
-pub(crate) struct PasswordForms {
-    /// The decoded text, as a user would type it.
-    pub(crate) decoded: Vec<u8>,
-    /// The bytes as stored, with any byte order mark. Clients set up for 0.1.0 send this form.
-    pub(crate) raw: Vec<u8>,
-}
+pub(crate) struct PlainPassword(pub(crate) Vec<u8>);
 
 /// Why a password file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -52,19 +47,19 @@ pub(crate) struct PasswordRecord {
     proofs: Vec<Vec<u8>>,
 }
 
-impl PasswordForms {
+impl PlainPassword {
     /// Returns what the listeners check a client's password with.
     pub(crate) fn verifier(&self) -> Password {
-        Password::new(&self.decoded).or(&self.raw)
+        Password::new(&self.0)
     }
 
     /// Derives the key for the links of a node without a secret. That is slow, so it runs on another thread.
     pub(crate) async fn link_key(self) -> Secret {
-        task::spawn_blocking(move || Secret::from_password(&self.decoded)).await
+        task::spawn_blocking(move || Secret::from_password(&self.0)).await
     }
 }
 
-impl std::fmt::Debug for PasswordForms {
+impl std::fmt::Debug for PlainPassword {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Password(..)")
     }
@@ -104,7 +99,7 @@ impl PasswordRecord {
 }
 
 /// Reads a password, without leading empty lines and trailing white space, from a file that only its owner can access.
-pub(crate) fn read_password(path: &Path) -> Result<PasswordForms, PasswordError> {
+pub(crate) fn read_password(path: &Path) -> Result<PlainPassword, PasswordError> {
     let bytes = read_private(path)?;
     // If the file is not text, its bytes are the password.
     let text = text::decode(&bytes).ok();
@@ -114,18 +109,17 @@ pub(crate) fn read_password(path: &Path) -> Result<PasswordForms, PasswordError>
     if decoded.trim_ascii_end().len() > PASSWORD_BYTES_MAX {
         log::warn!("only the first {PASSWORD_BYTES_MAX} bytes of {path:?} are the password");
     }
-    let [decoded, raw] = [decoded, bytes.as_slice()]
-        .map(|all| all.get(..PASSWORD_BYTES_MAX).unwrap_or(all).trim_ascii_end().to_vec());
-    if decoded.is_empty() {
+    let password = decoded.get(..PASSWORD_BYTES_MAX).unwrap_or(decoded).trim_ascii_end();
+    if password.is_empty() {
         Err(PasswordError::Empty(path.to_owned()))
     } else {
-        Ok(PasswordForms { decoded, raw })
+        Ok(PlainPassword(password.to_vec()))
     }
 }
 
 /// Returns the password of the node that runs in `data`, if that node listens at `address` and this account can read
 /// its files.
-pub(crate) fn find_password(data: &Path, address: SocketAddr) -> Option<PasswordForms> {
+pub(crate) fn find_password(data: &Path, address: SocketAddr) -> Option<PlainPassword> {
     if !is_own_address(address.ip()) {
         return None;
     }
@@ -134,7 +128,7 @@ pub(crate) fn find_password(data: &Path, address: SocketAddr) -> Option<Password
     // Reading a pipe could block, or take another program's input.
     let password = read_password(&record.file.filter(|it| it.is_file())?).ok()?;
     let is_proven = |ip: IpAddr| {
-        record.proofs.contains(&proof(data, SocketAddr::new(ip, address.port()), &password.decoded))
+        record.proofs.contains(&proof(data, SocketAddr::new(ip, address.port()), &password.0))
     };
     let bound_ips = [address.ip(), Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     bound_ips.into_iter().any(is_proven).then_some(password)
@@ -167,7 +161,7 @@ mod tests {
         let record = PasswordRecord::new(&data, &file, b"password", &listeners).unwrap();
         record.write(&directory).unwrap();
         for own in ["127.0.0.1:1", "127.0.0.1:2"] {
-            assert_eq!(find_password(&data, address(own)).unwrap().decoded, b"password");
+            assert_eq!(find_password(&data, address(own)).unwrap().0, b"password");
         }
         for other in ["127.0.0.1:3", "127.0.0.2:1", "192.0.2.1:2"] {
             assert!(find_password(&data, address(other)).is_none(), "{other}");

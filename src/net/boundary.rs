@@ -108,9 +108,6 @@ pub enum Lane {
     Datagram,
 }
 
-/// The id of the exchange with the highest priority, for short frames that a request is waiting for.
-pub const URGENT_EXCHANGE: u64 = u64::MAX - 1;
-
 /// The largest [`Lane::Datagram`] frame that every path carries, in bytes: QUIC's minimum packet size of 1,200 minus
 /// QUIC's own overhead.
 pub const DATAGRAM_BYTES_MAX: usize = 1_100;

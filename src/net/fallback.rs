@@ -40,8 +40,8 @@ struct State {
 /// Whether `link` should send a relayed packet of this size in its sideband. Starts a check in the background, unless
 /// one is running or a recent one used probes that were large enough.
 pub(super) fn should_use_sideband(link: &Arc<Link>, bytes: usize) -> bool {
-    // A link that is itself relayed has no UDP path to its peer, and one below wire level 24 has no sideband.
-    if link.hop_count() > 1 || !link.has_sideband() {
+    // A link that is itself relayed has no UDP path to its peer.
+    if link.hop_count() > 1 {
         return false;
     }
     let mut state = link.sideband_fallback.0.lock();

@@ -35,14 +35,9 @@ use crate::protocol::wire::level::Levels;
 
 /// The version of the hello and link format. The messages sent over a link are versioned separately, by wire level.
 const HELLO_VERSION: u8 = 1;
-/// The wire level of 0.1.0, which links only with peers of exactly that level.
-const LEVEL_OF_0_1_0: u8 = 20;
-/// What to do when a peer runs 0.1.0.
-const RESTART_ALL_ADVICE: &str =
-    "Quorumor 0.1.0 cannot link with later releases: stop all nodes, upgrade, start them again";
-/// What to do when two later releases have no level in common.
-const UPGRADE_OLDER_ADVICE: &str =
-    "upgrade the older node, one release at a time, or start it without --wire-level";
+/// What to do when two nodes have no wire level in common.
+pub(super) const UPGRADE_ADVICE: &str = "stop the older node, and start it with the newer release, without \
+    --wire-level. Its data directory opens as it is";
 /// The first bytes of every hello.
 const MAGIC: [u8; 4] = *b"qrmr";
 /// The maximum size of a whole hello, including the data of the layers above.
@@ -205,19 +200,11 @@ impl CloseReason {
     }
 
     /// Returns the reason for refusing a link: one end needs at least wire level `needed`, and the other speaks at most
-    /// `supported`.
-    pub(super) fn level_too_low(needed: u8, supported: u8) -> Self {
-        let advice =
-            if supported == LEVEL_OF_0_1_0 { RESTART_ALL_ADVICE } else { UPGRADE_OLDER_ADVICE };
-        let facts =
-            format!("wire level {needed} is in use, but one end speaks at most {supported}");
-        Self::new(CloseCode::Version, format!("{facts}; {advice}"))
-    }
-
-    /// Whether this is a 0.1.0 peer's refusal of our wire level. That release's message has no upgrade advice, so this
-    /// node adds it.
-    fn is_from_0_1_0(&self) -> bool {
-        self.code == CloseCode::Version && self.message.starts_with("wire version is 1.20 here")
+    /// `supported`. `name` is that of the older end, if it is the peer. The text has advice for that peer's log.
+    pub(super) fn level_too_low(needed: u8, name: Option<&str>, supported: u8) -> Self {
+        let node = name.map_or("one end".to_owned(), |name| format!("node '{name}'"));
+        let facts = format!("wire level {needed} is in use, but {node} speaks at most {supported}");
+        Self::new(CloseCode::Version, format!("{facts}; {UPGRADE_ADVICE}"))
     }
 }
 
@@ -254,14 +241,11 @@ impl Hello {
             let reason = format!(
                 "handshake version is {HELLO_VERSION} here, peer speaks {peer_hello_version}"
             );
-            return Err(CloseReason::new(
-                CloseCode::Version,
-                format!("{reason}: {UPGRADE_OLDER_ADVICE}"),
-            ));
+            return Err(CloseReason::new(CloseCode::Version, reason));
         }
         // Check the level before decoding, because the rest of a much newer hello may be unreadable.
         if peer_level_min > our_levels.max {
-            return Err(CloseReason::level_too_low(peer_level_min, our_levels.max));
+            return Err(CloseReason::level_too_low(peer_level_min, None, our_levels.max));
         }
         let mut reader = rmp_serde::Deserializer::from_read_ref(rest);
         reader.set_max_depth(DEPTH_MAX);
@@ -280,7 +264,8 @@ impl Hello {
             Some(level) => Ok((hello, level)),
             None => Err(CloseReason::level_too_low(
                 our_levels.min.max(peer_level_min),
-                our_levels.max.min(peer_level_max),
+                Some(&hello.name),
+                peer_level_max,
             )),
         }
     }
@@ -340,12 +325,9 @@ pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Makes untrusted text safe for a terminal: truncates it and replaces control characters.
+/// Makes untrusted text safe for a terminal: truncates it and escapes control characters.
 fn printable(text: &str) -> String {
-    text.chars()
-        .take(REASON_CHARS_MAX)
-        .map(|char| if char.is_control() { '\u{fffd}' } else { char })
-        .collect()
+    crate::text::printable(&String::from_iter(text.chars().take(REASON_CHARS_MAX)))
 }
 
 /// How a connection ended, as far as this side can tell.
@@ -447,9 +429,6 @@ impl fmt::Display for ConnectionEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ClosedLocally => f.write_str("closed by this node"),
-            Self::ClosedByPeer(close_reason) if close_reason.is_from_0_1_0() => {
-                write!(f, "the peer said: {}; {RESTART_ALL_ADVICE}", close_reason.message)
-            }
             Self::ClosedByPeer(close_reason) => {
                 write!(f, "the peer said: {}", close_reason.message)
             }
@@ -570,7 +549,7 @@ mod tests {
         bytes[5] = 9;
         let close_reason = Hello::from_bytes(&bytes, ONLY_LEVEL_7).unwrap_err();
         assert_eq!(close_reason.code, CloseCode::Version);
-        assert_eq!(close_reason, CloseReason::level_too_low(9, 7));
+        assert_eq!(close_reason, CloseReason::level_too_low(9, None, 7));
         let close_reason = hello().check_cluster_name("red").unwrap_err();
         assert_eq!(close_reason.message, "cluster is 'red' here, peer says 'blue'");
     }
@@ -581,21 +560,22 @@ mod tests {
         let agreed =
             |min, max| Hello::from_bytes(&bytes, Levels { min, max }).map(|(_, level)| level);
         assert_eq!((agreed(21, 22), agreed(23, 24), agreed(21, 25)), (Ok(22), Ok(23), Ok(23)));
-        assert_eq!(agreed(21, 21), Err(CloseReason::level_too_low(22, 21)));
-        assert_eq!(agreed(24, 25), Err(CloseReason::level_too_low(24, 23)));
+        assert_eq!(agreed(21, 21), Err(CloseReason::level_too_low(22, None, 21)));
+        assert_eq!(agreed(24, 25), Err(CloseReason::level_too_low(24, Some("alpha"), 23)));
     }
 
-    /// The advice must appear both when this node refuses the old peer's hello, and when the old peer refuses ours.
+    /// The advice is the same whether this node refuses the old peer's hello, or the old peer refuses ours.
     #[test]
-    fn a_peer_of_0_1_0_calls_for_a_restart_of_all_nodes() {
+    fn a_peer_that_is_too_old_is_told_to_start_with_the_newer_release() {
         // The hello of 0.1.0, with wire level 20 (0x14).
         let theirs = b"qrmr\x01\x14\x96\xa4blue\xa5alpha\x07\xc2\xc4\x00\x00";
-        assert_eq!(Hello::from_bytes(theirs, Levels { min: 20, max: 21 }).unwrap().1, 20);
-        let ours = Hello::from_bytes(theirs, Levels::BUILD).unwrap_err();
-        let theirs = "wire version is 1.20 here, peer speaks 1.21";
-        let theirs = ConnectionEnd::ClosedByPeer(CloseReason::new(CloseCode::Version, theirs));
-        for text in [ours.message, theirs.to_string()] {
-            assert!(text.ends_with("stop all nodes, upgrade, start them again"), "{text}");
+        let facts = "wire level 30 is in use, but node 'alpha' speaks at most 20";
+        let ours = Hello::from_bytes(theirs, Levels::BUILD).unwrap_err().message;
+        assert_eq!(ours, format!("{facts}; {UPGRADE_ADVICE}"));
+        for message in [ours, format!("{facts}; upgrade the older node, one release at a time")] {
+            let failure =
+                crate::net::link_failure::LinkFailure::refusal(RefusedReason::Version, &message);
+            assert_eq!((&*failure.cause, failure.remedy), (facts, UPGRADE_ADVICE));
         }
     }
 

@@ -50,8 +50,7 @@ use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
 use crate::lock::Mutex;
 use crate::protocol::model::estimate::Reading;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::{LEVEL_23, LEVEL_24, LEVEL_29};
-use crate::protocol::transfer::PIECE_STREAM;
+use crate::protocol::wire::framing::{PIECE_EXCHANGE, RELAY_EXCHANGE, TALK_EXCHANGE};
 
 /// The most writer tasks of a link's exchanges, whether they are writing or still wait for a stream. It is a few times
 /// what a healthy peer needs, and is reached if a peer never reads.
@@ -75,21 +74,14 @@ const PUSH_PRIORITY: i32 = 1;
 const URGENT_PRIORITY: i32 = 2;
 /// Pub/sub messages (`Lane::Talk`) have the lowest priority.
 const TALK_PRIORITY: i32 = -1;
-/// The id of the exchange that carries [`Lane::Talk`]. Ordinary exchanges have random ids, and none ever has this one.
-const TALK_EXCHANGE: u64 = u64::MAX;
-
-/// The id of the *relay exchange*, which carries the messages of `relay.rs`, from wire level 23. The server uses the
-/// two ids between this and `URGENT_EXCHANGE`, the exchange for the frames that a client's write waits for.
-const RELAY_EXCHANGE: u64 = URGENT_EXCHANGE - 3;
 /// The queue capacity of the relay exchange: 80 ms at 50 Mbit/s. A full queue drops packets, which the relayed QUIC
 /// connections take as congestion, and slow down.
 const RELAY_QUEUE_BYTES_MAX: usize = 512 << 10;
 
 /// The exchanges whose streams open with the link and never time out. Opening one later could have to wait until bulk
-/// transfers have ended, since QUIC limits the number of open streams. `PIECE_STREAM` carries the pieces of large
-/// values.
+/// transfers have ended, since QUIC limits the number of open streams.
 const LONG_LIVED_EXCHANGES: [u64; LONG_LIVED_EXCHANGE_COUNT] =
-    [URGENT_EXCHANGE, RELAY_EXCHANGE, PIECE_STREAM.0];
+    [URGENT_EXCHANGE, RELAY_EXCHANGE, PIECE_EXCHANGE];
 
 /// One connection to one peer.
 pub(super) struct Link {
@@ -109,7 +101,7 @@ pub(super) struct Link {
     pub(super) route: Option<RelayRoute>,
     /// The connection's remote and local address, as the socket reports them. Sideband packets use the same two.
     pub(super) sideband_addresses: Addresses,
-    /// The keys that authenticate sideband packets; `None` below wire level 24.
+    /// The keys that authenticate sideband packets; `None` if TLS could not derive them.
     sideband_keys: Option<Keys>,
     /// The echo requests that were sent in the sideband and await their reply.
     pub(super) pending_probes: Probes,
@@ -259,9 +251,7 @@ impl Link {
                 remote: connection.remote_address(),
                 local: connection.local_ip(),
             },
-            // The sideband exists from wire level 24.
-            sideband_keys: Keys::derive(&connection, net.node_id(), peer)
-                .filter(|_| peer_hello.level >= LEVEL_24),
+            sideband_keys: Keys::derive(&connection, net.node_id(), peer),
             pending_probes: Probes::new(net.node_id()),
             sideband_fallback: Fallback::default(),
             socket: net.inner.socket.clone(),
@@ -306,10 +296,6 @@ impl Link {
         }
     }
 
-    pub(super) fn has_sideband(&self) -> bool {
-        self.sideband_keys.is_some()
-    }
-
     /// Sends a sideband packet to one of the peer's addresses. Does nothing if the link has no sideband.
     pub(super) fn send_sideband(&self, to: Addresses, packet: Packet<'_>) {
         if let (Some(keys), Some(socket)) = (&self.sideband_keys, self.socket.upgrade()) {
@@ -337,7 +323,7 @@ impl Link {
 
     /// Returns the traffic, loss and round-trip measurements since the last call.
     ///
-    /// QUIC also declares a packet lost if it was merely reordered. From wire level 29, such packets are therefore
+    /// QUIC also declares a packet lost if it was merely reordered. Such packets are therefore
     /// reported only as `suspect_packets`, and the peer is asked how many are really missing (`loss.rs`). A later call
     /// reports its answer as `confirmed_lost_share`, the fraction of the suspects that was lost.
     pub(super) fn take_reading(&self) -> Reading {
@@ -359,9 +345,6 @@ impl Link {
             received_bytes,
             ..Reading::default()
         };
-        if self.level < LEVEL_29 {
-            return Reading { lost_packets, ..reading };
-        }
         let mut suspects = self.suspect_packets.lock();
         let confirmed_lost_share = suspects.resolve();
         suspects.add(lost_packets);
@@ -726,8 +709,7 @@ impl Link {
             if bytes.len() < DATAGRAM_BYTES_MIN {
                 continue;
             }
-            // Packet counts exist from wire level 29.
-            if let Some(count) = PacketCount::decode(&bytes).filter(|_| self.level >= LEVEL_29) {
+            if let Some(count) = PacketCount::decode(&bytes) {
                 self.on_packet_count(count);
                 continue;
             }
@@ -828,8 +810,8 @@ impl Link {
             let Some(frame) = frame else { return Ok(true) };
             let lane = match exchange_id {
                 None => Lane::Push,
-                // From wire level 23, this exchange belongs to `relay.rs`, and the handler does not see it.
-                Some(RELAY_EXCHANGE) if self.level >= LEVEL_23 => {
+                // This exchange belongs to `relay.rs`, and the handler does not see it.
+                Some(RELAY_EXCHANGE) => {
                     net.on_relay_exchange_frame(self.peer, &frame.bytes);
                     continue;
                 }

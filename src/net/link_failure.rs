@@ -54,7 +54,11 @@ impl LinkFailure {
             RefusedReason::Clone => {
                 "stop the copy and start it with an empty --data directory; it syncs from its peers"
             }
-            RefusedReason::Version => "compare `quorumor --version` and --wire-level on both nodes",
+            RefusedReason::Version => {
+                // Advice follows the facts, and that of an earlier release is wrong.
+                let facts = cause.split_once("; ").map_or(cause, |(facts, _)| facts);
+                return Self::new(reason, facts, super::hello::UPGRADE_ADVICE);
+            }
             RefusedReason::NoCertificate | RefusedReason::Malformed => {
                 "check that the program at this address is a Quorumor node"
             }

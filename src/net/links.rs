@@ -76,11 +76,9 @@ impl Net {
         })
     }
 
-    /// The peers whose links have at least this wire level, in ascending order.
-    pub(crate) fn peers_with_level_at_least(&self, level: u8) -> Vec<NodeId> {
-        let links = self.inner.links.read();
-        let mut peers: Vec<_> =
-            links.values().filter(|link| link.level >= level).map(|link| link.peer).collect();
+    /// The linked peers, in ascending order.
+    pub(crate) fn peer_ids(&self) -> Vec<NodeId> {
+        let mut peers = Vec::from_iter(self.inner.links.read().keys().copied());
         peers.sort_unstable();
         peers
     }
@@ -103,7 +101,7 @@ impl Net {
     fn check_level(&self, link: &Link) -> Result<(), CloseReason> {
         let needed = self.levels().min;
         if link.level < needed {
-            return Err(CloseReason::level_too_low(needed, link.level));
+            return Err(CloseReason::level_too_low(needed, Some(&link.name), link.level));
         }
         Ok(())
     }

@@ -753,6 +753,6 @@ mod tests {
         });
         let (reason, why) = node.wait_refused();
         assert_eq!(reason, RefusedReason::Version);
-        assert_eq!(why, CloseReason::level_too_low(99, 1).message);
+        assert_eq!(why, CloseReason::level_too_low(99, None, 1).message);
     }
 }

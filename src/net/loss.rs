@@ -1,4 +1,4 @@
-//! Distinguishes lost packets from reordered ones, from wire level 29.
+//! Distinguishes lost packets from reordered ones.
 //!
 //! QUIC declares a packet lost once later ones are acknowledged (RFC 9002, section 6.1), and quinn does not correct its
 //! count if the packet arrives after all. Such a packet is therefore only a *suspect*. While a link has suspects, it
@@ -10,11 +10,8 @@
 //!
 //! Limitation: the peer counts duplicates too, so each duplicate hides one lost packet.
 
+use crate::protocol::wire::framing::PACKET_COUNT_PREFIX;
 use bytes::Bytes;
-
-/// The prefix of a [`PacketCount`] datagram. The failure detector's datagrams share the link, but none has this first
-/// byte.
-const PREFIX: [u8; 4] = *b"\xc1CNT";
 
 /// The largest difference between suspects and missing packets that is carried over to the next answer.
 ///
@@ -49,11 +46,11 @@ impl PacketCount {
             Self::Sent(packets) => (0, packets),
             Self::Missing(packets) => (1, packets),
         };
-        [&PREFIX[..], &[kind], &packets.to_be_bytes()].concat().into()
+        [&PACKET_COUNT_PREFIX[..], &[kind], &packets.to_be_bytes()].concat().into()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (kind, packets) = bytes.strip_prefix(&PREFIX)?.split_first()?;
+        let (kind, packets) = bytes.strip_prefix(&PACKET_COUNT_PREFIX)?.split_first()?;
         let packets = i64::from_be_bytes(packets.try_into().ok()?);
         match kind {
             0 => Some(Self::Sent(packets)),

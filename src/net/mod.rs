@@ -107,9 +107,10 @@ mod unlinked;
 pub(crate) mod wait;
 mod watchdog;
 
+pub use crate::protocol::wire::framing::URGENT_EXCHANGE;
 pub use boundary::{
     DATAGRAM_BYTES_MAX, Handler, Lane, Limits, NetConfig, NetError, NetEvent, NetStats, PeerInfo,
-    Sent, URGENT_EXCHANGE,
+    Sent,
 };
 pub(crate) use cluster_id::Membership;
 pub(crate) use driver::{

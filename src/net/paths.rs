@@ -4,8 +4,7 @@
 //! A link to a running peer is replaced when it has *stalled* (gone silent; see `outage.rs`), or by a path that
 //! [beats](PathCost::beats) it. While a link could be beaten, small probes go to the peer's other addresses (`dial.rs`)
 //! and through other relays (`relay.rs`), and the peer echoes them. A path is dialled only if a whole *series* of
-//! probes beats the link. A peer below wire level 24 cannot be probed, so for it a direct path is simply preferred to a
-//! relayed one.
+//! probes beats the link.
 //!
 //! Probes travel in the link's *sideband*: authenticated UDP packets beside QUIC. This file also dispatches the
 //! sideband packets that arrive.
@@ -87,10 +86,6 @@ impl Net {
 
     /// Whether a direct link at `address` should replace `link`.
     pub(super) async fn is_better_direct_path(&self, address: SocketAddr, link: &Link) -> bool {
-        // A peer without a sideband cannot be probed, so go by the hops alone.
-        if !link.has_sideband() {
-            return link.hop_count() > 1;
-        }
         let to = Addresses { remote: address, local: None };
         let hops = 1;
         self.is_better_path(link, hops, |probe| link.send_sideband(to, probe)).await

@@ -17,8 +17,7 @@
 //! # Changing to a better route
 //!
 //! A relayed link is replaced if another route *beats* it: that route has fewer hops, or as many and a much shorter
-//! round trip (`paths.rs`). To measure a route, A sends small probe packets along it, which C echoes. That needs wire
-//! level 25.
+//! round trip (`paths.rs`). To measure a route, A sends small probe packets along it, which C echoes.
 //!
 //! A route through D cannot be faster than A's link to D, so A's round trip to D is the route's best case. A probes the
 //! route only if that best case would beat the current link. D is then a *promising* relay. If there is only one relay,
@@ -46,7 +45,6 @@ use super::{Net, driver};
 use crate::lock::Mutex;
 use crate::msgpack;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::{LEVEL_23, LEVEL_25};
 
 /// The interval between two peer list queries.
 const QUERY_INTERVAL: Duration = Duration::from_millis(500);
@@ -69,7 +67,7 @@ const FORCE_ANSWER_ID_SUM: u128 = 0;
 /// The bit of a packet's first byte that marks a QUIC long header. Handshake packets and sideband packets have it.
 const LONG_HEADER_BIT: u8 = 0x80;
 
-/// A message in a link's relay exchange, from wire level 23.
+/// A message in a link's relay exchange.
 #[derive(Serialize, Deserialize)]
 enum Frame<'a> {
     /// A peer list query, with the sum of the ids of the sender and its peers. In a full mesh all nodes have the same
@@ -77,8 +75,7 @@ enum Frame<'a> {
     Ask(u128),
     /// The answer: the sender's peers.
     Peers(Vec<Remote>),
-    /// A packet for the relay to forward to this node. If the frame is lost, QUIC retransmits it. Between ends at wire
-    /// level 25, the packet may also be a probe or an echo.
+    /// A packet for the relay to forward to this node. If the frame is lost, QUIC retransmits it. The packet may also be a probe or an echo.
     To(NodeId, #[serde(with = "serde_bytes")] &'a [u8]),
     /// A packet that the relay forwards from this node.
     From(Remote, #[serde(with = "serde_bytes")] &'a [u8]),
@@ -273,7 +270,7 @@ impl Net {
 
     /// Returns the peers that are near enough for a route through them to beat this node's worst relayed link.
     fn promising_relays(&self) -> BTreeSet<NodeId> {
-        let relayed_links = self.usable_relay_links().filter(|link| can_change_relay(link));
+        let relayed_links = self.usable_relay_links().filter(|link| link.hop_count() > 1);
         let worst_cost = relayed_links.map(|link| link.path_cost()).max();
         let Some(worst_cost) = worst_cost else { return BTreeSet::new() };
         self.usable_relay_links()
@@ -289,7 +286,7 @@ impl Net {
     /// the route could win.
     fn compare_route(&self, link: Arc<Link>, relay: &Arc<Link>, route: RelayRoute) {
         let (key, hops) = ((link.peer, relay.peer), route.to.hops);
-        let is_other_relay = can_change_relay(&link) && link.first_relay() != Some(relay.peer);
+        let is_other_relay = link.hop_count() > 1 && link.first_relay() != Some(relay.peer);
         if !is_other_relay || !best_case_path(relay, hops).beats(link.path_cost()) {
             return;
         }
@@ -402,27 +399,21 @@ impl Net {
         self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into())
     }
 
-    /// Returns the links that can carry relayed packets at present: those that support relaying (wire level 23) and
-    /// have not stalled.
+    /// Returns the links that can carry relayed packets at present: those that have not stalled.
     fn usable_relay_links(&self) -> impl Iterator<Item = Arc<Link>> {
-        self.links().into_iter().filter(|link| link.level >= LEVEL_23 && !link.outage.is_stalled())
+        self.links().into_iter().filter(|link| !link.outage.is_stalled())
     }
 
-    /// Returns the link to `peer`, if relaying is enabled and the link's wire level supports it.
+    /// Returns the link to `peer`, if relaying is enabled.
     fn relay_capable_link(&self, peer: NodeId) -> Option<Arc<Link>> {
         let is_enabled = self.inner.relays.is_enabled.load(Ordering::Relaxed);
-        self.link(peer).filter(|link| is_enabled && link.level >= LEVEL_23)
+        self.link(peer).filter(|_| is_enabled)
     }
 
     /// Returns the sum of the ids of this node and its usable peers, a cheap hash of that set.
     fn sum_of_ids(&self) -> u128 {
         self.usable_relay_links().fold(self.node_id().0, |sum, link| sum.wrapping_add(link.peer.0))
     }
-}
-
-/// Whether a link is relayed, and its peer answers probes through a relay, as it does from wire level 25.
-fn can_change_relay(link: &Link) -> bool {
-    link.hop_count() > 1 && link.level >= LEVEL_25
 }
 
 /// Returns a lower bound on the cost of a path with `hops` hops through `relay`. Its round trip is at least that to the

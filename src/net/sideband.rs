@@ -1,4 +1,4 @@
-//! The *sideband*: UDP packets that linked nodes exchange outside QUIC, on the same socket, from wire level 24. It
+//! The *sideband*: UDP packets that linked nodes exchange outside QUIC, on the same socket. It
 //! carries the packets that a node relays for others (`relay.rs`), and probes that measure a path (`probes.rs`).
 //!
 //! These packets bypass the link's queues and congestion control, and are never acknowledged. A packet consists of a
@@ -37,7 +37,7 @@ pub(super) enum Kind {
     Probe = 0xc2,
     /// The sender, `node`, answers a probe.
     Echo = 0xc3,
-    /// The sender, `node`, can be heard (`heartbeats.rs`). From wire level 30.
+    /// The sender, `node`, can be heard (`heartbeats.rs`).
     Heartbeat = 0xc4,
 }
 

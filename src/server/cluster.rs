@@ -125,16 +125,8 @@ impl Cluster {
         let (mut found, prefix) = (self.peers(), wanted.to_ascii_lowercase());
         // If several members have one name, `peers` appends 8 digits of the id to it, as in `bob-1a2b3c4d`. Accept
         // that, and also the plain `bob`.
-        let is_named = |peer: &Peer| {
-            // Accept `bob-1a2b` too, as release 0.5.0 showed it.
-            let matches_4_digits = || {
-                peer.name.strip_prefix(wanted).is_some_and(|rest| rest.len() == 4)
-                    && peer.name.ends_with(&crate::text::with_id("", peer.id))
-            };
-            peer.name == wanted
-                || peer.name == crate::text::with_id(wanted, peer.id)
-                || matches_4_digits()
-        };
+        let is_named =
+            |peer: &Peer| peer.name == wanted || peer.name == crate::text::with_id(wanted, peer.id);
         if found.iter().any(is_named) {
             found.retain(is_named)
         } else {

@@ -11,11 +11,10 @@
 //!   stopped.
 //!
 //! `lease`: a lock lasts its whole TTL from when it was requested, measured in true time even if a node's clock is
-//! wrong. From wire level 29, that also holds for a lock from the *virtual machine*: a simulated node whose clocks
+//! wrong. That also holds for a lock from the *virtual machine*: a simulated node whose clocks
 //! stand still while it is paused.
 //!
-//! Both guarantees apply within one strong epoch. They need wire level 28, which adds terms and cutoffs, and lets
-//! voters read each other's clocks.
+//! Both guarantees apply within one strong epoch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +24,6 @@ use super::plan::Act;
 use super::requests::{ClientReply, Command};
 use super::world::{CLOCK_STOP_MIN, World};
 use crate::protocol::command::operation::{Answer, Mode};
-use crate::protocol::model::level::LEVEL_28;
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
@@ -105,15 +103,13 @@ struct Grant {
 type CheckFailure = (&'static str, String);
 
 impl GuaranteeChecker {
-    /// Schedules the first request, if the nodes speak a wire level that has these guarantees.
+    /// Schedules the first request.
     pub(super) fn start(world: &mut World) {
-        if world.setup.level >= LEVEL_28 {
-            world.set_timer(Time::START + world.plan().warm_up, Timer::Guarantee);
-        }
+        world.set_timer(Time::START + world.plan().warm_up, Timer::Guarantee);
     }
 
     /// Schedules the next call, unless the faults have ended. Sends one random request, if the chosen node and all
-    /// replicas of the lock's shard are in strong mode, at a wire level that has the guarantees.
+    /// replicas of the lock's shard are in strong mode.
     pub(super) fn send_next(&mut self, world: &mut World) {
         let now = world.now();
         if now >= world.faults_end() {
@@ -122,9 +118,7 @@ impl GuaranteeChecker {
         let next = now + world.random_delay(PAUSE_MAX);
         world.set_timer(next, Timer::Guarantee);
         let is_ready = |replica: &Shard| {
-            replica.is_strong_mode()
-                && Some(replica.state().epoch()) == newest_epoch(world)
-                && replica.wire_level() >= LEVEL_28
+            replica.is_strong_mode() && Some(replica.state().epoch()) == newest_epoch(world)
         };
         let Some(epoch) = newest_epoch(world).filter(|_| lock_replicas(world).all(is_ready)) else {
             return;
@@ -138,8 +132,7 @@ impl GuaranteeChecker {
         let Some(node) = resumed_machine.or_else(|| world.random_responsive_node(None)) else {
             return;
         };
-        let has_level = world.shard(node).is_some_and(|it| it.wire_level() >= LEVEL_28);
-        if !has_level
+        if world.shard(node).is_none()
             || !world.is_responsive(node)
             || world.settled_mode(node) != Some(Mode::Strong)
         {

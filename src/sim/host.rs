@@ -495,7 +495,7 @@ impl HostContext<'_> {
     }
 
     fn supported_levels(&self) -> Levels {
-        Levels { max: self.setup.level, ..Levels::BUILD }
+        Levels::simulated(self.setup.level)
     }
 
     /// Starts a replica from its records, or empty.

@@ -15,7 +15,7 @@ use super::world::World;
 use crate::protocol::command::operation;
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::LEVEL_23;
+use crate::protocol::model::level::LEVEL_LATE_WRITES;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
@@ -68,7 +68,7 @@ impl ExcusedWrites {
         for (shard, orphan) in all {
             // 1. The cluster is below wire level 24. Only from that level on are late writes merged through the log, so
             //    any late write may become an orphan.
-            let is_old_level = shard.state().level().get() <= LEVEL_23;
+            let is_old_level = shard.state().level().get() < LEVEL_LATE_WRITES;
             // 2. The write was made in strong mode. It then becomes an orphan only if its log was lost.
             let is_from_lost_log = orphan.stamp.epoch.is_strong();
             // 3. The write is an increment, and the run limits the backlog's size. If the peers have dropped a member's

@@ -1,11 +1,12 @@
 //! Runs each scenario, except those of `absence`, under all checkers: once at the wire level of this build and once at
-//! that of the previous release. Those of `scenario` also run at the oldest level. `tests/sweeps` runs more seeds.
+//! that of the previous release. Those of `scenario` also run by the oldest rules for stored data.
+//! `tests/sweeps` runs more seeds.
 
 use crate::sim::story::Story;
 use crate::sim::trial::{self, Verdict};
 use crate::sim::{load, partitioned, scenario};
 
-/// A run's seed chooses its wire level. These seeds choose the oldest supported level, that of this build, and that of
+/// A run's seed chooses its wire level. These seeds choose the oldest of stored data, that of this build, and that of
 /// the previous release.
 const OLDEST_LEVEL_SEED: u64 = 0;
 const CURRENT_LEVEL_SEED: u64 = 1;

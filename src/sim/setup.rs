@@ -13,21 +13,18 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::overlay::Overlay;
-use crate::protocol::model::level::{LEVEL_29, LEVEL_30, LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX, LEVEL_MIN};
 use crate::protocol::model::time::{Time, WallTime};
 #[cfg(test)]
 use crate::protocol::shard::InjectedBug;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::transfer::LinkProperties;
 
-/// One trial in this many limits its nodes to the oldest wire level.
+/// In one trial in this many, the nodes store their data by the rules of the oldest wire level.
 const OLDEST_LEVEL_ONE_IN: u64 = 16;
 
 /// One trial in this many limits its nodes to the previous release's wire level.
 const PREVIOUS_LEVEL_ONE_IN: u64 = 4;
-
-/// The previous release's wire level, at which a cluster runs while it is upgraded to this build.
-pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_30;
 
 /// One trial in this many has the default backlog size. The others have a size of 0, so that a retired member must
 /// resync when it returns.
@@ -56,8 +53,10 @@ pub(super) struct Setup {
     pub(super) seed_nodes: usize,
     /// The `--consistency` with which nodes start.
     pub(super) consistency_flag: Option<Mode>,
-    /// The highest wire level that nodes speak.
+    /// The highest wire level that nodes speak; see `Levels::simulated`.
     pub(super) level: u8,
+    /// Whether links between machines may carry stripes.
+    pub(super) uses_stripes: bool,
     /// Whether nodes go through start-up and negotiate the level, as servers do. Otherwise they begin at `level`.
     pub(super) has_startup: bool,
     /// How often nodes look for origins to fold. With `None` they begin no fold.
@@ -109,7 +108,7 @@ impl Setup {
     /// direct.
     pub(super) fn link_properties(&self, wires: &Wires, round_trip: Duration) -> LinkProperties {
         let is_loopback = matches!(wires, Wires::Profile(it) if it.is_transparent());
-        LinkProperties { round_trip, level: self.level, is_direct: !is_loopback }
+        LinkProperties { round_trip, is_direct: self.uses_stripes && !is_loopback }
     }
 
     /// Returns a setup that adds no variation to the plan.
@@ -122,6 +121,7 @@ impl Setup {
             seed_nodes: plan.nodes,
             consistency_flag: None,
             level: LEVEL_MAX,
+            uses_stripes: true,
             has_startup: false,
             fold_interval: None,
             backlog_size: None,
@@ -175,8 +175,7 @@ impl Setup {
 
     /// In a cluster that is always strong, chooses at most one node whose clock is unreliable.
     ///
-    /// For 3 seeds in 8, the first node that the plan pauses runs in a virtual machine. That needs wire level 29,
-    /// because only from then on do voters notice that their clocks have stood still.
+    /// For 3 seeds in 8, the first node that the plan pauses runs in a virtual machine.
     ///
     /// For odd seeds, one node has a wrong wall clock: the virtual machine if there is one, and otherwise a random
     /// node. That clock is behind in two cases out of three, and otherwise ahead.
@@ -184,8 +183,7 @@ impl Setup {
         let mut rng = fastrand::Rng::with_seed(plan.seed);
         let (node, error) = (rng.usize(..plan.nodes), rng.i64(100..CLOCK_ERROR_MILLISECONDS_MAX));
         let error = if rng.u8(..3) == 0 { error } else { -error };
-        let has_virtual_machine =
-            self.is_always_strong && self.level >= LEVEL_29 && matches!(plan.seed % 8, 0 | 3 | 4);
+        let has_virtual_machine = self.is_always_strong && matches!(plan.seed % 8, 0 | 3 | 4);
         let paused_node =
             |(_, act): &(_, Act)| if let Act::Pause(node) = act { Some(*node) } else { None };
         self.virtual_machine_node =
@@ -222,5 +220,5 @@ impl Setup {
 
 /// The wire level of this build, or for some seeds that of the previous release.
 pub(super) fn recent_level(seed: u64) -> u8 {
-    if seed % PREVIOUS_LEVEL_ONE_IN == 2 { LEVEL_PREVIOUS } else { LEVEL_MAX }
+    if seed % PREVIOUS_LEVEL_ONE_IN == 2 { LEVEL_MIN } else { LEVEL_MAX }
 }

@@ -35,8 +35,7 @@ impl World {
                 for node in &order.without {
                     host.request_without_reply(Request::Retire { node: *node });
                 }
-                let level = host.setup.level;
-                host.edit(|table| _ = switching::begin(table, order, level));
+                host.edit(|table| _ = switching::begin(table, order));
             }
         });
     }

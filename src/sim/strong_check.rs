@@ -34,7 +34,7 @@ use super::single_writer::{acknowledged_at, is_valid_value};
 use super::trial::{Trial, TrialChecker, Verdict};
 use super::world::World;
 use crate::protocol::lifecycle::expiry::GRACE;
-use crate::protocol::model::level::LEVEL_23;
+use crate::protocol::model::level::LEVEL_LATE_WRITES;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Fingerprint;
@@ -303,7 +303,8 @@ impl Trial<'_, StrongChecker> {
             let writer = write.operation.client;
             checker.excluded_members.contains(&writer)
                 && write.written.is_some_and(|(stamp, _)| !stamp.epoch.is_strong())
-                && (writer != read.operation.client || shard.state().level().get() <= LEVEL_23)
+                && (writer != read.operation.client
+                    || shard.state().level().get() < LEVEL_LATE_WRITES)
         };
         let must_see_in_strong_mode = |write: &Record| {
             acknowledged_at(write) < Some(sent_at)

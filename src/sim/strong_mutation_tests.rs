@@ -10,7 +10,7 @@ use super::setup::Setup;
 use super::strong_check::StrongChecker;
 use super::trial;
 use super::world::World;
-use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX, LEVEL_MIN};
 use crate::protocol::shard::InjectedBug;
 
 /// The maximum number of seeds that a test tries.
@@ -137,7 +137,7 @@ fn a_trial_reaches_its_wire_level() {
     for (scenario, seed, level) in [
         ("log", 1, LEVEL_MAX),
         ("calm", 1, LEVEL_MAX),
-        ("log", 2, super::setup::LEVEL_PREVIOUS),
+        ("log", 2, LEVEL_MIN),
         ("log", 16, LEVEL_FIRST),
     ] {
         let plan = Scenario::named(scenario).expect("the scenario exists").plan(seed, Some(3));

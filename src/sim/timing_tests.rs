@@ -22,9 +22,9 @@ use super::world::{World, index_of};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::{Answer, Mode};
 use crate::protocol::model::config::Durability;
-use crate::protocol::model::level::{LEVEL_28, LEVEL_30};
 use crate::protocol::model::time::Time;
 use crate::protocol::profile::Profile;
+use crate::protocol::shard::InjectedBug;
 use crate::protocol::wire::outcome::Token;
 
 const MS: Duration = Duration::from_millis(1);
@@ -428,31 +428,33 @@ fn a_forwarded_lock_survives_its_voter() {
     }
 }
 
-/// From wire level 29, before a voter replies to a command that sets a TTL, it checks that it has not counted the TTL
+/// Before a voter replies to a command that sets a TTL, it checks that it has not counted the TTL
 /// from too early a time. It uses clock readings that travel with its proposal. This test compares latency and message
-/// counts at level 30 with those at level 28, which writes the same cells and has no such check.
+/// counts with those of voters that trust their own clocks.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
     for (voters, profile) in [(3, "lan"), (5, "lan"), (3, "wifi")] {
-        let [without_check, with_check] = [LEVEL_28, LEVEL_30].map(|level| {
-            let mut cluster =
-                TimingCluster::with_setup(false, voters, profile, |setup| setup.level = level);
-            cluster.refresh_clock_readings();
-            [cluster.voters[0], cluster.voters[1], cluster.non_voter].map(|node| {
-                cluster.world.reset_tally();
-                let mut waits = Vec::from_iter((0..300).map(|_| {
-                    let token = cluster.send(node, "SET session 1 EX 9");
-                    let (_, latency) = cluster.await_reply(token);
-                    latency.as_secs_f64()
-                }));
-                waits.sort_by(f64::total_cmp);
-                let messages = cluster.world.tally().total().messages;
-                let (median, total) = (waits[150], waits.iter().sum::<f64>());
-                [median, total, messages as f64]
-            })
-        });
-        // Divide the median latency, the total latency and the message count by their values at level 28, for a client
+        let [without_check, with_check] =
+            [InjectedBug::TrustsOwnClocks, InjectedBug::No].map(|bug| {
+                let mut cluster = TimingCluster::with_setup(false, voters, profile, |setup| {
+                    setup.injected_bug = bug
+                });
+                cluster.refresh_clock_readings();
+                [cluster.voters[0], cluster.voters[1], cluster.non_voter].map(|node| {
+                    cluster.world.reset_tally();
+                    let mut waits = Vec::from_iter((0..300).map(|_| {
+                        let token = cluster.send(node, "SET session 1 EX 9");
+                        let (_, latency) = cluster.await_reply(token);
+                        latency.as_secs_f64()
+                    }));
+                    waits.sort_by(f64::total_cmp);
+                    let messages = cluster.world.tally().total().messages;
+                    let (median, total) = (waits[150], waits.iter().sum::<f64>());
+                    [median, total, messages as f64]
+                })
+            });
+        // Divide the median latency, the total latency and the message count by their values without the check, for a client
         // at the primary, at a backup and at the non-voter.
         let ratios = [0, 1, 2].map(|node| {
             [0, 1, 2].map(|figure| with_check[node][figure] / without_check[node][figure])

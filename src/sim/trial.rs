@@ -141,8 +141,8 @@ pub(super) trait TrialChecker: Sized {
 ///
 /// Some of the plan's requests are sent as scripts and transactions. A cluster with a log also gets a client that uses
 /// a Redis stream and one that takes locks, and if it is always strong, clients that send pipelines. If the seed is a
-/// multiple of 16, the nodes are limited to the oldest wire level, and with seeds 2, 6, 10, … to the previous
-/// release's.
+/// multiple of 16, the nodes store their data by the rules of the oldest wire level. With seeds 2, 6, 10, … they speak
+/// the previous release's.
 pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
     let setup = Setup::trial(&plan);
     let world = World::with_setup(plan, setup, story.is_some());

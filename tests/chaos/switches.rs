@@ -249,7 +249,7 @@ fn opposites_are_asked_for_at_once() {
 #[test]
 fn who_was_left_out_shows_its_orphans() {
     let site = Site::loopback(3);
-    let mut nodes = start_with(&site, &["--wire-level=23"]);
+    let mut nodes = start_with(&site, &["--simulated-wire-level=23"]);
     let ok = Reply::Simple("OK".into());
     assert_eq!(nodes[0].ask(&["SET", "known", "old"]), ok);
     agree(&nodes);

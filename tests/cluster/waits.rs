@@ -45,8 +45,8 @@ fn assert_refuses(node: &NodeProcess, code: &str, situation: &str, advice: &str)
 fn a_flag_on_one_healthy_node_asks_for_a_second_restart() {
     let mut fleet = Fleet::start(3, &[]);
     await_verdict(&fleet.nodes[0], "In sync with 2 peers, eventual mode.");
-    assert_eq!(findings(&fleet.nodes[0], "consistency"), ["ok"]);
-    assert!(findings(&fleet.nodes[0], "requests").is_empty());
+    assert_eq!(findings(&fleet.nodes[0], "service"), ["ok"]);
+    assert!(findings(&fleet.nodes[0], "consistency").is_empty());
     for mode in ["strong", "eventual"] {
         crate::common::fleet::switch(&fleet.nodes[0], &[mode]);
         await_verdict(&fleet.nodes[1], &format!("In sync with 2 peers, {mode} mode."));
@@ -67,9 +67,7 @@ fn a_flag_on_one_healthy_node_asks_for_a_second_restart() {
         "Restart n1 or n2 with `--consistency strong`, or run `quorumor mode strong`.",
     );
     assert_eq!(fleet.nodes[0].status()["holding"][0]["reason"], "strong-start");
-    for check in ["consistency", "requests"] {
-        assert_eq!(findings(&fleet.nodes[0], check), ["warn"], "{check}");
-    }
+    assert_eq!(findings(&fleet.nodes[0], "service"), ["fail"]);
     fleet.nodes[2].end();
     fleet.nodes[2].start_again(&["--consistency=strong"]);
     await_verdict(&fleet.nodes[0], "In sync with 2 peers, strong mode.");

@@ -119,21 +119,28 @@ fn a_copy_is_not_replaced_from_a_node_that_restarts_empty() {
     waiting.read_until("out", r#""value":"v""#, 1);
 }
 
-/// 0.5.0 has no limit on the watches of one prefix.
 #[test]
-fn a_plain_watch_works_beyond_the_limit_on_watches() {
+fn a_watch_beyond_the_limit_is_refused_until_another_ends() {
     let node = NodeProcess::start("ada", &[]);
     let mut others = node.client();
-    for id in 0..=u8::MAX {
-        let channel =
-            [&b"__quorumor_follow__:\x92\xcc"[..], &[id], b"\x93\x00\xc4\x01k\xa7Changes"].concat();
+    for id in 0..1_024_u16 {
+        let channel = [
+            &b"__quorumor_follow__:\x92\xcd"[..],
+            &id.to_be_bytes(),
+            b"\x93\x00\xc4\x01k\xa7Changes",
+        ]
+        .concat();
         others.send(&redis::cmd("SSUBSCRIBE").arg(channel).get_packed_command());
     }
     others.send(b"SSUBSCRIBE last\r\n");
     eventually("all subscriptions", || {
         node.ask(&["PUBSUB", "SHARDNUMSUB", "last"]).text().find("last 1")
     });
-    assert_ends(command(&node, &["watch", "k", "--initial"]), 7, "256 watches");
+    assert_ends(command(&node, &["watch", "k"]), 7, "1024 watches");
+    drop(others);
+    eventually("the subscriptions to end", || {
+        node.ask(&["PUBSUB", "SHARDNUMSUB", "last"]).text().find("last 0")
+    });
     assert_ends(command(&node, &["watch", "k", "--once", "--timeout=2s"]), 5, "no change");
     let watches = [(); 2].map(|()| Watch::start(&node, &["k"]));
     node.ask(&["SET", "k", "v"]);

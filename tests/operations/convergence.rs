@@ -191,9 +191,9 @@ fn the_header_starts_over_after_a_switch() {
 }
 
 #[test]
-fn a_late_arrival_fails_and_none_follows_its_confirmation_at_level_24() {
+fn a_late_arrival_fails_and_none_follows_its_confirmation() {
     let setup = Setup { is_partitioned: false, is_strong: false };
-    let fleet = setup.start(2, &["--allow-faults", "--wire-level", "24"]);
+    let fleet = setup.start(2, &["--allow-faults"]);
     let first = &fleet.nodes[0];
     linked(first, &format!("set --latency {DELAY_MS}ms"));
     let late = command(first, &["set", "key", "value", "--wait", "100ms"]);

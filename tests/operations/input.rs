@@ -54,8 +54,7 @@ fn encodings(text: &str) -> [Vec<u8>; 3] {
 fn passwords_and_secrets_are_read_in_every_encoding() {
     let home = Home::new();
     let text = encodings("example\n").map(|file| (file, &b"example"[..]));
-    let binary = [&b"\xff\xfeab"[..], b"\xef\xbb\xbfab", b"\xff\xfea\0", b"\xe4\0\r\nx"]
-        .map(|bytes| (bytes.to_vec(), bytes));
+    let binary = [&b"\xff\xfea"[..], b"\xe4\0\r\nx"].map(|bytes| (bytes.to_vec(), bytes));
     for (file, password) in text.into_iter().chain(binary) {
         let node =
             NodeProcess::start_with("a", &[], &["--requirepass-file", &home.file("p", file)]);

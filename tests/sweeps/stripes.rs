@@ -96,11 +96,11 @@ fn a_forwarder_that_fails_delays_the_others_by_2_s_at_most() -> Result<(), Broke
     Ok(())
 }
 
-/// Compares with wire level 26, which has no stripes.
+/// Compares with whole copies.
 fn assert_no_slower(profile: &Profile, writers: usize) -> Result<(), Broken> {
-    let time = |level, mode| -> Result<f64, Broken> {
+    let time = |uses_stripes, mode| -> Result<f64, Broken> {
         let mut conditions = Conditions::new(5, profile.clone());
-        conditions.level = level;
+        conditions.uses_stripes = uses_stripes;
         let (mut cluster, mut time) = (Cluster::new(conditions), 0.0);
         cluster.form(mode)?;
         for _ in 0..4 {
@@ -112,7 +112,7 @@ fn assert_no_slower(profile: &Profile, writers: usize) -> Result<(), Broken> {
     };
     for mode in [Mode::Eventual, Mode::Strong] {
         let what = format!("{mode}, {writers} on {}", profile.description());
-        assert_at_most(time(28, mode)? / time(26, mode)?, 1.1, &what);
+        assert_at_most(time(true, mode)? / time(false, mode)?, 1.1, &what);
     }
     Ok(())
 }
@@ -197,9 +197,9 @@ fn a_picture_takes_the_better_way_on_each_network() -> Result<(), Broken> {
         (switch(250), 20, 0, 1.3),
     ];
     for (links, nodes, delay, striped) in cases {
-        let times = |level, count| -> Result<Vec<f64>, Broken> {
+        let times = |uses_stripes, count| -> Result<Vec<f64>, Broken> {
             let mut conditions = Conditions::new(nodes, profile(&links));
-            conditions.level = level;
+            conditions.uses_stripes = uses_stripes;
             let mut cluster = Cluster::new(conditions);
             cluster.form(Mode::Eventual)?;
             (0..nodes).for_each(|node| cluster.set_delay(node, delay * MS));
@@ -209,7 +209,7 @@ fn a_picture_takes_the_better_way_on_each_network() -> Result<(), Broken> {
                 arrival(&mut cluster, &[key], None)
             }))
         };
-        let (ours, whole) = (times(28, 7)?, median(times(26, 3)?));
+        let (ours, whole) = (times(true, 7)?, median(times(false, 3)?));
         let (best, what) = (whole.min(striped), format!("{links:?}: {ours:.3?}, whole {whole:.3}"));
         assert_at_most(median(&ours[2..]) / best, 1.15, &what);
         assert_at_most(ours[0].max(ours[1]) / best, 2.3, &what);

@@ -125,10 +125,7 @@ pub(super) fn apply_orphans(node: &Node, caller: &Caller, query: &Query) -> Resp
         Err(reason) => return text(StatusCode::BAD_REQUEST, reason),
     };
     let Some(permit) = caller.shared.download_permit() else { return too_many_downloads() };
-    let apply = match Apply::new(node.admin(), overwrites) {
-        Ok(apply) => apply,
-        Err(error) => return text(StatusCode::CONFLICT, format!("{error}\n")),
-    };
+    let apply = Apply::new(node.admin(), overwrites);
     let chunks = stream::unfold(Some(apply), |apply| async move {
         let mut apply = apply?;
         Some(match apply.next_batch().await {

@@ -43,7 +43,7 @@ impl Default for Settings {
 pub struct Password {
     key: hmac::Key,
     /// One HMAC for each accepted encoding of the password.
-    tags: Vec<hmac::Tag>,
+    tag: hmac::Tag,
 }
 
 impl Password {
@@ -55,18 +55,12 @@ impl Password {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).expect("the operating system gives random bytes");
         let key = hmac::Key::new(hmac::HMAC_SHA256, &seed);
-        Self { key, tags: Vec::new() }.or(text)
-    }
-
-    /// Also accepts `text`, another encoding of the same password.
-    pub(crate) fn or(mut self, text: &[u8]) -> Self {
-        self.tags.push(hmac::sign(&self.key, text));
-        self
+        Self { tag: hmac::sign(&key, text), key }
     }
 
     /// Whether `given` is the password. The time taken does not depend on where the two differ.
     pub fn matches(&self, given: &[u8]) -> bool {
-        self.tags.iter().any(|tag| hmac::verify(&self.key, given, tag.as_ref()).is_ok())
+        hmac::verify(&self.key, given, self.tag.as_ref()).is_ok()
     }
 }
 

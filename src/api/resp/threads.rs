@@ -96,12 +96,6 @@ impl Threads {
         self.serving().iter().for_each(|it| it.completions.push_lossy(completion()));
     }
 
-    /// Like `queue_lossy`, and wakes the loops.
-    pub(super) fn broadcast_lossy(&self, completion: impl Fn() -> Completion) {
-        self.queue_lossy(completion);
-        self.serving().iter().for_each(|it| it.completions.unpark());
-    }
-
     /// Whether publishers should be throttled, because a loop has many undelivered messages.
     pub(super) fn is_behind(&self) -> bool {
         self.all.iter().any(|it| it.completions.is_behind())

@@ -221,8 +221,7 @@ fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding>
     findings.extend(machine::check_clock());
     findings.push(machine::check_open_files());
     findings.push(machine::check_udp_buffers());
-    findings.extend(running.into_iter().flat_map(RunningNode::check_consistency));
-    findings.extend(running.into_iter().flat_map(RunningNode::check_held_requests));
+    findings.extend(running.and_then(RunningNode::check_consistency));
     findings.extend(running.into_iter().flat_map(RunningNode::check_packet_loss));
     findings
 }

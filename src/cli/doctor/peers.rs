@@ -198,7 +198,7 @@ fn build_trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
         Some(secret) => secret,
         None => password::read(&password::with_remembered(settings.clone()).ok()?)
             .ok()?
-            .map_or_else(Secret::public, |it| Secret::from_password(&it.decoded)),
+            .map_or_else(Secret::public, |it| Secret::from_password(&it.0)),
     };
     Some(Trial {
         listen: settings.listen_with(needs_secret),

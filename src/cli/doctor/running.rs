@@ -144,21 +144,14 @@ impl RunningNode {
         self.status[name].as_array().into_iter().flatten()
     }
 
-    /// Warns if the node waits for something, such as members for strong mode, or has a warning about its voters.
-    /// Otherwise reports its mode.
-    pub(super) fn check_consistency(&self) -> Vec<Finding> {
-        const CHECK: &str = "consistency";
-        let text = |name: &str| self.status["strong"][name].as_str();
-        let wait_warning =
-            text("waits").map(|description| format!("the running node waits for {description}"));
-        let warnings = wait_warning.as_deref().into_iter().chain(text("warning"));
-        let fix = "`quorumor status` shows the members and voters";
-        let mut findings =
-            Vec::from_iter(warnings.map(|description| Finding::warn(CHECK, description, fix)));
-        if let Some(mode) = text("mode").filter(|_| findings.is_empty()) {
-            findings.push(Finding::ok(CHECK, format!("the running node is in {mode} mode")));
-        }
-        findings
+    /// Passes on the node's warning about its voters or its `--consistency` flag, which its verdict does not have.
+    pub(super) fn check_consistency(&self) -> Option<Finding> {
+        let warning = self.status["strong"]["warning"].as_str()?;
+        Some(Finding::warn(
+            "consistency",
+            warning,
+            "`quorumor status` shows the members and voters",
+        ))
     }
 
     /// Names the peers whose links lose many packets.
@@ -176,12 +169,6 @@ impl RunningNode {
                 "check that machine's cable or Wi-Fi signal, or this one's if all peers are named";
             Some(Finding::warn("packet loss", description, fix))
         })
-    }
-
-    /// Reports each reason for which the node currently makes requests wait.
-    pub(super) fn check_held_requests(&self) -> impl Iterator<Item = Finding> {
-        let texts = self.status_array("holding").filter_map(|it| it["text"].as_str());
-        texts.map(|text| Finding::warn("requests", text, "`quorumor status` shows the progress"))
     }
 }
 
@@ -233,12 +220,7 @@ pub(super) fn check_service(
         }
     };
     let text = |name: &str| diagnosis[name].as_str().filter(|it| !it.is_empty());
-    let Some(description) = text("situation") else {
-        return Finding::skipped(
-            CHECK,
-            "a node of an earlier release is running, which gives no verdict",
-        );
-    };
+    let description = text("situation").unwrap_or_default();
     let fix = text("advice").unwrap_or("`quorumor status` has the details");
     match text("service") {
         Some("normal") => Finding::ok(CHECK, description),

@@ -99,7 +99,7 @@ fn restore(
     if target.info()?.field("maxmemory_policy") == Some("noeviction") {
         summary.allow_deletes();
     }
-    let accepts_conditional_writes = target.identify_as_import()?;
+    target.identify_as_import()?;
     let shard_first_slots = target.shard_first_slots();
     // A backup has absolute expiry times, so evaluate them by the target's clock.
     let (seconds, micros): (u64, u64) = target.query(&cmd("TIME"))?;
@@ -124,7 +124,6 @@ fn restore(
                 existing: plan.existing,
                 field_ttls: FieldTtls::Absent,
                 is_strong,
-                accepts_conditional_writes,
                 backup_time: Some(backup_time),
                 shard_first_slots: &shard_first_slots,
                 expected_keys: &mut expected_keys,

@@ -282,17 +282,9 @@ impl Connection {
         Ok(self.query::<String>(&cmd("QUORUMOR.MODE"))? == "strong")
     }
 
-    /// Identifies this connection to a Quorumor node as an import. Returns whether the node then accepts conditional
-    /// writes, which releases up to 0.6.0 refuse in eventual mode.
-    pub(super) fn identify_as_import(&mut self) -> Result<bool, Error> {
-        let set_library_name = command("CLIENT", ("SETINFO", "LIB-NAME", COPY_LIBRARY));
-        let mut replies =
-            // Try a `WATCH`: the key does not matter, only whether the command is refused.
-            self.pipeline(&[set_library_name, command("WATCH", UNFINISHED_KEY), cmd("UNWATCH")])?;
-        let refusal = replies.check_next(2).err();
-        Ok(
-            !matches!(refusal, Some(Error::Refused { reply, .. }) if reply.starts_with("NEEDSSTRONG")),
-        )
+    /// Identifies this connection to a Quorumor node as an import. The node then takes its conditional writes in both modes.
+    pub(super) fn identify_as_import(&mut self) -> Result<(), Error> {
+        self.query(&command("CLIENT", ("SETINFO", "LIB-NAME", COPY_LIBRARY)))
     }
 
     /// Returns the first hash slot of each shard of a partitioned cluster.

@@ -65,8 +65,6 @@ pub(super) struct Copier<'a> {
     pub(super) field_ttls: FieldTtls,
     /// Whether the target is in strong mode.
     pub(super) is_strong: bool,
-    /// Whether the target accepts `SET NX` and `WATCH`.
-    pub(super) accepts_conditional_writes: bool,
     /// The fixed time at which the source is read, if it is a backup.
     pub(super) backup_time: Option<BackupTime>,
     /// The first hash slot of each of the target's shards.
@@ -272,7 +270,7 @@ impl Copier<'_> {
 
     /// Whether a write must fail if its key exists.
     fn uses_conditional_writes(&self) -> bool {
-        self.existing == Existing::Skip && self.accepts_conditional_writes
+        self.existing == Existing::Skip
     }
 
     /// Returns the `DEL` that precedes a collection under `--existing replace`.
@@ -481,10 +479,7 @@ impl Copier<'_> {
     /// replace`, which may overwrite such a write, nor for a draft, whose name no client uses.
     fn detection_for(&self, key: &Key) -> ChangeDetection {
         match self.existing {
-            Existing::Skip if !key.is_draft() && self.accepts_conditional_writes => {
-                ChangeDetection::Watch
-            }
-            Existing::Skip if !key.is_draft() => ChangeDetection::Length,
+            Existing::Skip if !key.is_draft() => ChangeDetection::Watch,
             _ => ChangeDetection::None,
         }
     }

@@ -174,7 +174,7 @@ fn endpoints(args: &ImportArgs) -> Result<(Endpoint, Endpoint), Exit> {
 }
 
 fn password_from_file(path: &Path) -> Result<Vec<u8>, Exit> {
-    read_password(path).map(|file| file.decoded).map_err(|error| error.exit().because(error))
+    read_password(path).map(|file| file.0).map_err(|error| error.exit().because(error))
 }
 
 /// Copies each database of each source server. Then verifies the keys at the target, and reports a gap if a source
@@ -214,7 +214,7 @@ fn import(
         );
     }
 
-    let accepts_conditional_writes = target.identify_as_import()?;
+    target.identify_as_import()?;
     let shard_first_slots = target.shard_first_slots();
     let mut expected_keys = ExpectedKeys::new();
     for server in &mut servers {
@@ -238,7 +238,6 @@ fn import(
                 existing: args.existing,
                 field_ttls,
                 is_strong,
-                accepts_conditional_writes,
                 backup_time: None,
                 shard_first_slots: &shard_first_slots,
                 expected_keys: &mut expected_keys,

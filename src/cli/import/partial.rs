@@ -107,8 +107,6 @@ pub(super) fn is_subset(
 pub(super) enum ChangeDetection {
     /// No detection is needed, because the import is to replace the key anyway, or builds it under a temporary name.
     None,
-    /// By the key's length only, because the target refuses `WATCH`.
-    Length,
     /// By `WATCH`. `EXEC` ends a watch, so a client's write could slip in before the next `WATCH`. Such a write is
     /// detected by the key's length.
     Watch,

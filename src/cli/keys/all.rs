@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_lite::future;
-use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -34,8 +33,6 @@ struct Replica {
     /// - `same` or `differs`;
     /// - `trailing`: in strong mode, this copy was only behind, because the key keeps changing. A second poll showed
     ///   that it had caught up with the newest copy of the first poll;
-    /// - `unsure`: the previews are equal but incomplete, and a copy lacks the hash of the whole key, which wire level
-    ///   26 adds;
     /// - `silent`: the replica did not answer.
     state: String,
     error: Option<String>,
@@ -60,12 +57,8 @@ pub(super) fn run(key: &[u8], options: &Options) -> Result<(), Exit> {
         let response: Value = serde_json::from_slice(&body)?;
         Ok((Comparison::deserialize(&response)?, response))
     };
-    let (comparison, mut response) = future::block_on(inspection).map_err(|error| match error {
-        FetchError::Refused(StatusCode::METHOD_NOT_ALLOWED, _) => {
-            Exit::Failed.because(format!("{node}: --all needs a node of release 0.7.0 or later"))
-        }
-        error => error.report(node),
-    })?;
+    let (comparison, mut response) =
+        future::block_on(inspection).map_err(|error: FetchError| error.report(node))?;
     let printed = if options.json {
         response["key"] = key;
         output::json_line(&response)
@@ -92,7 +85,6 @@ fn lines(replicas: &[Replica]) -> Vec<String> {
             "differs" if looks_same(replica) => "differs in its TTL or in what is not shown",
             "differs" => "differs",
             "trailing" => "is applying newer writes",
-            "unsure" => "may differ in what is not shown",
             _ => replica.error.as_deref().unwrap_or_default(),
         };
         [replica.name.as_str(), &replica.value(), replica.stamp(), remark].map(printable)
@@ -115,11 +107,7 @@ fn disagreement(replicas: &[Replica]) -> String {
     if replicas.is_empty() {
         return "no node serves the key's shard yet: see `quorumor shards`".to_owned();
     }
-    let parts = [
-        ("differs", "differs", "differ"),
-        ("silent", "does not answer", "do not answer"),
-        ("unsure", "needs wire level 26 to be compared", "need wire level 26 to be compared"),
-    ];
+    let parts = [("differs", "differs", "differ"), ("silent", "does not answer", "do not answer")];
     let parts = parts.into_iter().filter_map(|(state, singular, plural)| {
         let count = replicas.iter().filter(|it| it.state == state).count();
         (count > 0).then(|| format!("{count} {}", if count == 1 { singular } else { plural }))

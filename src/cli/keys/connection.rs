@@ -122,8 +122,8 @@ impl Target {
         } else {
             "is this the node's --resp address?"
         };
-        let password = password
-            .or_else(|| Some(find_password(&data?, transport.peer_address().ok()?)?.decoded));
+        let password =
+            password.or_else(|| Some(find_password(&data?, transport.peer_address().ok()?)?.0));
         let mut connection =
             Connection { transport, address, failure_advice, has_sent_write: false };
         connection.query::<()>(&password.map_or(cmd("PING"), |it| command("AUTH", it)))?;

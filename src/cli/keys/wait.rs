@@ -17,14 +17,10 @@ use serde_json::json;
 use super::connection::{Connection, Member};
 use super::output;
 use crate::cli::Exit;
-use crate::cli::resp::command;
 use crate::text::{make_names_unique, printable};
 
 /// The pause between two polls is the elapsed time divided by this.
 const PAUSE_DIVISOR: u32 = 20;
-
-/// The timeout of the fallback `WAIT`. It is used at a 0.5.0 node, for peers whose links are too slow to answer a poll.
-const FALLBACK_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The write's progress at one replica.
 #[derive(Serialize)]
@@ -96,26 +92,8 @@ fn poll_replicas(
         let members = connection.query_members("QUORUMOR.MEMBERS")?;
         let up_members = members.iter().filter(|it| it.field("state") == "up");
         let up_nodes: BTreeSet<_> = up_members.map(|it| it.field("node")).collect();
-        let is_silent = |it: &Member| it.field("state") == "silent";
-        let is_away = |it: &Member| is_silent(it) && !up_nodes.contains(it.field("node"));
-        let timeout_ms =
-            limit.saturating_sub(sent_at.elapsed()).min(FALLBACK_WAIT_TIMEOUT).as_millis() as u64;
-        let peer_count = trace.len().saturating_sub(1);
-        // A node of release 0.5.0, which reports no arrival times, lists a peer on a slow link as silent in every poll.
-        // If only such peers are left, ask with `WAIT` instead, which gives them more time.
-        let lacks_arrival_times = trace.iter().all(|it| it.field("arrived-us-ago").is_empty());
-        let only_slow_peers_remain = trace.iter().any(is_silent)
-            && !trace.iter().any(|it| is_away(it) || it.field("state") == "lacks");
-        let needs_fallback_wait = lacks_arrival_times && only_slow_peers_remain && peer_count > 0;
-        if needs_fallback_wait
-            && timeout_ms > 0
-            && connection.query::<usize>(&command("WAIT", (peer_count, timeout_ms)))? >= peer_count
-        {
-            let now = sent_at.elapsed();
-            for member in &trace {
-                times_by_node.entry(member.field("node").to_owned()).or_insert((now, now));
-            }
-        }
+        let is_away =
+            |it: &Member| it.field("state") == "silent" && !up_nodes.contains(it.field("node"));
         let millis = |time: Duration| time.as_micros() as f64 / 1e3;
         let replica = |it: &Member| Replica {
             node: it.field("node").to_owned(),
@@ -143,7 +121,7 @@ fn arrival_and_confirmation(
     let time = |name| member.field(name).parse().ok().map(Duration::from_micros);
     let confirmed_at = requested_at + time("answered-after-us").unwrap_or_default();
     let arrived_at = time("arrived-us-ago").map(|ago| answered_at.saturating_sub(ago));
-    // Below wire level 25 a replica reports no arrival time, so use the time of its confirmation. A replica that has no
+    // Without an arrival time, use the time of the confirmation. A replica that has no
     // record of the arrival reports the time at which it was asked for the arrival time, which is after its
     // confirmation. The write cannot have arrived that late, so cap the arrival at `confirmed_at`.
     let arrived_at = arrived_at.unwrap_or(confirmed_at).min(confirmed_at);

@@ -10,7 +10,7 @@ use super::prepare::InvalidSetting;
 use super::siblings;
 use crate::cli::Exit;
 use crate::cli::settings::Settings;
-use crate::embed::password::{PasswordForms, PasswordRecord, read_password};
+use crate::embed::password::{PasswordRecord, PlainPassword, read_password};
 use crate::server::Node;
 
 const REMEDY: &str =
@@ -41,7 +41,7 @@ pub(in crate::cli) fn with_remembered(settings: Settings) -> Result<Settings, In
 }
 
 /// Reads the node's password, if it has one.
-pub(in crate::cli) fn read(settings: &Settings) -> Result<Option<PasswordForms>, InvalidSetting> {
+pub(in crate::cli) fn read(settings: &Settings) -> Result<Option<PlainPassword>, InvalidSetting> {
     let password = settings.password_file().map(read_password).transpose();
     password.map_err(|error| InvalidSetting::new(error.exit(), error))
 }
@@ -50,7 +50,7 @@ pub(in crate::cli) fn read(settings: &Settings) -> Result<Option<PasswordForms>,
 pub(super) fn remember(
     node: &Node,
     settings: &Settings,
-    password: Option<&PasswordForms>,
+    password: Option<&PlainPassword>,
     listeners: &[SocketAddr],
 ) -> Result<(), Exit> {
     let Some(durable) =
@@ -61,7 +61,7 @@ pub(super) fn remember(
     let directory = durable.journal.directory();
     let record = match settings.password_file().zip(password) {
         Some((file, password)) => {
-            PasswordRecord::new(directory.path(), file, &password.decoded, listeners)
+            PasswordRecord::new(directory.path(), file, &password.0, listeners)
         }
         None => Ok(PasswordRecord::default()),
     };

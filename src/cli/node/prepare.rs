@@ -16,7 +16,7 @@ use crate::cli::defaults::DATA_DIRECTORY;
 use crate::cli::settings::{HttpAuth, OnOff, Settings, YesNo, parse, tls};
 use crate::cli::{Exit, stored};
 use crate::embed::INITIAL_VOTERS;
-use crate::embed::password::PasswordForms;
+use crate::embed::password::PlainPassword;
 use crate::net::{self, Emulation, NodeIdentity, Secret};
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::config::{
@@ -29,7 +29,7 @@ use crate::server::{Layout, NodeConfig, StorageConfig};
 /// All that a node and its listeners start with.
 pub(in crate::cli) struct Prepared {
     pub(super) config: NodeConfig,
-    pub(super) password: Option<PasswordForms>,
+    pub(super) password: Option<PlainPassword>,
     pub(super) access: HttpAccess,
     pub(super) tls: Option<Tls>,
 }
@@ -183,6 +183,7 @@ fn node_config(settings: &Settings, problems: &mut Problems) -> Option<NodeConfi
         allow_faults: settings.allow_faults,
         merge: settings.merge,
         wire_level: settings.wire_level,
+        simulated_wire_levels: settings.simulated_wire_level.map(|level| (level, level)),
         layout: problems.check("settings", layout(settings)).flatten(),
         backlog_size: settings.backlog_size.map(byte_count),
         ..config
@@ -337,7 +338,7 @@ pub(super) fn client_tls(settings: &Settings) -> Result<Option<Tls>, InvalidSett
 /// Returns the rules on who needs the password. The Redis listener uses them too.
 fn http_access(
     settings: &Settings,
-    password: Option<&PasswordForms>,
+    password: Option<&PlainPassword>,
 ) -> Result<HttpAccess, InvalidSetting> {
     let authenticates_local = settings.http_auth != Some(HttpAuth::Remote);
     if settings.http_auth == Some(HttpAuth::Always) && password.is_none() {
@@ -346,7 +347,7 @@ fn http_access(
     let settings = HttpSettings { protected: settings.protected_mode != Some(YesNo::No) };
     Ok(HttpAccess {
         settings,
-        password: password.map(PasswordForms::verifier),
+        password: password.map(PlainPassword::verifier),
         authenticates_local,
     })
 }

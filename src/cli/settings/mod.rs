@@ -222,6 +222,11 @@ pub struct Settings {
     #[serde(deserialize_with = "file::value")]
     pub(super) wire_level: Option<u8>,
 
+    /// For tests: store data by the rules of this wire level, and link only with nodes that do the same.
+    #[arg(long, hide = true)]
+    #[serde(skip)]
+    pub(super) simulated_wire_level: Option<u8>,
+
     /// Anti-entropy strategy: push, pull or push-pull [default: push-pull].
     #[arg(long, env = "QUORUMOR_STRATEGY")]
     #[serde(deserialize_with = "file::value")]
@@ -605,6 +610,7 @@ impl Settings {
             voters: self.voters.or(fallback.voters),
             clock: self.clock.or(fallback.clock),
             wire_level: self.wire_level.or(fallback.wire_level),
+            simulated_wire_level: self.simulated_wire_level,
             strategy: self.strategy.or(fallback.strategy),
             eager: self.eager.or(fallback.eager),
             interval: self.interval.or(fallback.interval),

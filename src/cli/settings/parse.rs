@@ -4,10 +4,10 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::num::ParseIntError;
 use std::path::PathBuf;
 use std::str::FromStr;
-use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::builder::{PathBufValueParser, TypedValueParser};
+pub(in crate::cli) use humantime::parse_duration as duration;
 
 use super::PEER_PORT;
 use crate::api::resp::threads::THREADS_MAX;
@@ -124,11 +124,6 @@ pub(super) fn memory_limit(text: &str) -> Result<ByteSize, String> {
 
 pub(super) fn size(text: &str) -> Result<ByteSize, String> {
     text.trim().parse().map_err(|_| format!("{text:?} is not a size such as 100, 1kb or 2GiB"))
-}
-
-/// Parses a duration. Units are case-insensitive unless the case has a meaning: `M` is months.
-pub(in crate::cli) fn duration(text: &str) -> Result<Duration, humantime::DurationError> {
-    humantime::parse_duration(text).or_else(|_| humantime::parse_duration(&text.to_lowercase()))
 }
 
 /// Resolves an address to listen on. IPv4 is preferred, because clients default to 127.0.0.1.

@@ -40,7 +40,7 @@ pub(super) const TOPIC: Topic = Topic {
     plot: Plot::Modes,
     note: "Issue to all is the time until the last node has a write. A stale read is one at another peer that misses \
         a write just acknowledged. One write is drawn only if it was recorded, which needs values under 8 KiB, at most 50 \
-        nodes, no shards and, on a running cluster, wire level 29.",
+        nodes and no shards.",
 };
 
 /// Returns the sentences of the report's answer.

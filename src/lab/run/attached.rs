@@ -37,9 +37,7 @@ use crate::lab::results::note::NoteKind::{Background, Failure, Warning};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::{LEVEL_28, LEVEL_30};
 use crate::protocol::profile::Profile;
-use crate::protocol::transfer::VALUE_BYTES_MIN;
 use crate::server::rpc::member::{self, CommandOutput, Snapshot};
 use crate::server::rpc::probe::{
     Command, Description, LEASE, OPERATIONS_MAX, SessionTerms, Structure, VALUES_BYTES_MAX,
@@ -56,12 +54,6 @@ use watch::{Control, DropoutMonitor};
 /// The most writes and keys of a run. It is half of a node's limit, to leave room for writes of the previous run that
 /// arrive late.
 const WRITES_MAX: usize = OPERATIONS_MAX / 2;
-
-const OLD_WIRE_LEVEL_WARNING: &str = "The cluster is below wire level 26, so clients can see the probe keys, and writes are \
-    timed by their stamps. Finish the upgrade to change that.";
-
-const EQUAL_VALUES_WARNING: &str = "The cluster is below wire level 28. Nodes before 0.9.0 write one value again and again, which \
-    travels only once, so these times and bytes may be far too low.";
 
 const CUT_WARNING: &str = "All nodes have --allow-faults, so this command cuts their links itself. Meanwhile your clients' \
     writes may be refused or discarded, and votes may move.";
@@ -224,17 +216,13 @@ impl Attached<'_> {
             return Err(AttachError::Refused(message.to_owned()));
         };
         self.check_shards(&cluster, measurements)?;
-        self.check_experiment(&session, &cluster, measurements)?;
+        self.check_experiment(&session, &cluster)?;
         // The coordinator checks again when it switches. This check spares the user the runs until then.
         if cluster.mode == Mode::Strong && self.switches_mode(&cluster) {
             session.request(&[COORDINATOR], |_| Command::CheckClients).await?;
             self.notify(LATER_CLIENTS_WARNING);
         }
         self.check_absent(&session, &cluster, measurements)?;
-        // Nodes report when each write's dot arrives only from wire level 26.
-        if !session.reports_dots() {
-            self.announce(Warning.note(OLD_WIRE_LEVEL_WARNING), measurements);
-        }
 
         // The report shows the coordinator's gossip settings, so note the peers that have others.
         let names = session.names();
@@ -274,18 +262,15 @@ impl Attached<'_> {
         Ok(())
     }
 
-    /// Refuses an experiment that the flags or the cluster's mode, layout or wire level rule out.
+    /// Refuses an experiment that the flags or the cluster's mode or layout rule out.
     fn check_experiment<R: MemberRpc>(
         &self,
         session: &Session<'_, R>,
         cluster: &Description,
-        measurements: &mut Measurements,
     ) -> Result<(), AttachError> {
         let Structure { layout, fewest_replicas, .. } = cluster.structure.unwrap_or_default();
         let refuse = |message: &str| Err(AttachError::Refused(message.to_owned()));
-        if self.axes.cuts_network && session.wire_level < LEVEL_30 {
-            return refuse("measuring both sides of a cut needs wire level 30: finish the upgrade");
-        } else if self.axes.cuts_network && self.config.runs > 1 {
+        if self.axes.cuts_network && self.config.runs > 1 {
             return refuse("one cut shows one run: leave out --runs");
         } else if self.axes.failing_node_has_clients {
             if self.points(cluster, session.names().len()).len() * self.config.runs > 1 {
@@ -304,15 +289,6 @@ impl Attached<'_> {
         }
         if self.axes.needs_gossip && cluster.mode == Mode::Strong && !self.switches_mode(cluster) {
             return Err(AttachError::NoGossip);
-        // Level 28 (release 0.9.0) added the timing of reads, and a different value for each write. Older nodes write
-        // the same value every time. That distorts a run if the value has at least `VALUE_BYTES_MIN`, because such a
-        // value is sent to each peer only once.
-        } else if session.wire_level < LEVEL_28 && !self.axes.read_at.is_empty() {
-            return Err(AttachError::Refused(
-                "timing reads needs wire level 28: finish the upgrade".to_owned(),
-            ));
-        } else if session.wire_level < LEVEL_28 && self.config.value_bytes >= VALUE_BYTES_MIN {
-            self.announce(Warning.note(EQUAL_VALUES_WARNING), measurements);
         }
         Ok(())
     }
@@ -451,11 +427,8 @@ impl Attached<'_> {
             .collect();
         let terms =
             SessionTerms { coordinator: self.coordinator, keys, restore: mode_to_restore, absent };
-        // `OpenHidden` keeps the probe keys out of clients' sight, but older nodes do not know that command.
-        let open =
-            if session.reports_dots() { Command::OpenHidden(terms) } else { Command::Open(terms) };
-        // Open the session at the coordinator first. If the cluster's wire level is too low for `terms`, the
-        // coordinator refuses them, and they never reach an older peer that could not decode them.
+        let open = Command::OpenHidden(terms);
+        // Open the session at the coordinator first, so that no other peer has one if the coordinator refuses.
         for peers in [&[COORDINATOR], &session.live_peers()[1..]] {
             session.request(peers, |_| open.clone()).await?;
         }

@@ -24,7 +24,6 @@ use crate::lab::results::result::rounded;
 use crate::lab::results::statistics::milliseconds;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_28;
 use crate::server::rpc::probe::{Command, Echoes, Outcome};
 use crate::server::rpc::{Request, Response};
 use crate::text::{make_names_unique, printable};
@@ -201,17 +200,12 @@ impl<R: MemberRpc> LinkTest<'_, R> {
         make_names_unique(self.names.iter_mut().map(|(id, name)| (*id, name)));
         self.names.entry(coordinator).or_insert_with(|| coordinator.to_string());
         let mut participants = Vec::new();
-        // `levels` has the wire level of each member that the coordinator reaches. The test's commands need level 28.
+        // `levels` lists the members that the coordinator reaches.
         for (id, name) in &self.names {
-            match levels.iter().find(|(member, _)| member == id) {
-                Some((_, LEVEL_28..)) => participants.push(*id),
-                Some(_) if *id == coordinator => {
-                    return Err(AttachError::Refused(format!(
-                        "{name} runs at an older wire level: restart it without --wire-level, or ask another member"
-                    )));
-                }
-                Some(_) => self.network.unmeasured.push(format!("{name} is linked at an older wire level: run 0.9.0 or later, without --wire-level.")),
-                None => self.network.unmeasured.push(format!("{name} is unreachable.")),
+            if levels.iter().any(|(member, _)| member == id) {
+                participants.push(*id);
+            } else {
+                self.network.unmeasured.push(format!("{name} is unreachable."));
             }
         }
         participants.sort_by_key(|node| &self.names[node]);

@@ -21,7 +21,6 @@ use super::route::OwnReplica;
 use super::table::{NodeEntry, Placement, Proposal, Role, StoredTable, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::{LEVEL_23, LEVEL_24};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
 use crate::protocol::state::peer_clocks::Readings;
@@ -126,10 +125,10 @@ pub(crate) struct NodeAgent {
 }
 
 impl Draft {
-    /// Returns the incarnation and wire level with which routes issue tickets. Returns `None` below level 24, which has
-    /// no tickets.
+    /// Returns the incarnation and wire level with which routes issue tickets. Returns `None` if the node has no
+    /// control shard, as in a simulation with a fixed placement.
     pub(crate) fn ticket_settings(&self) -> Option<(u64, u8)> {
-        (self.level >= LEVEL_24).then_some((self.incarnation, self.level))
+        (self.level > 0).then_some((self.incarnation, self.level))
     }
 
     /// Returns the placement of `shard` for editing. Panics if the table lacks that shard.
@@ -302,7 +301,7 @@ impl NodeAgent {
         }
         self.register(&mut table, own_shards);
         if self.is_planner(&table) {
-            planner::remove_departed(&mut table, &self.departed, self.level);
+            planner::remove_departed(&mut table, &self.departed);
             planner::leave_out_of_switch(
                 &mut table,
                 &self.nodes_away_for(now, LEAVE_OUT_AFTER),
@@ -360,8 +359,7 @@ impl NodeAgent {
     /// replica here that does not exist.
     fn register(&self, table: &mut Table, own_shards: &BTreeSet<ShardId>) {
         planner::record_consistency_flag(table, self.me, self.consistency_flag, &self.resting);
-        // Below wire level 23 the table cannot record that a node is new.
-        let joins_formed_cluster = !table.shards.is_empty() && self.level >= LEVEL_23;
+        let joins_formed_cluster = !table.shards.is_empty();
         let new_until = joins_formed_cluster
             .then(|| WallTime(self.wall.0.saturating_add(VISITOR_TIME.as_millis() as u64)));
         let entry =

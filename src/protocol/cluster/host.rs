@@ -80,7 +80,7 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
             host.delete(shard);
         }
     }
-    // If the cluster's wire level has tickets, the routes give them to the strong writes that they forward.
+    // The routes give tickets to the strong writes that they forward.
     if let Some((incarnation, level)) = draft.ticket_settings() {
         for shard in host.routed() {
             host.with_route(shard, |route, _| route.enable_tickets(incarnation, level));

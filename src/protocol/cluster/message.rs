@@ -16,14 +16,11 @@ use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::transfer::{Kind, MessageSplitter, Subject};
-use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::cutoff::Term;
+use crate::protocol::wire::framing::ROUTED_PREFIX;
 use crate::protocol::wire::outcome::{Failure, Outcome};
+use crate::protocol::wire::relayed::Relayed;
 use crate::protocol::wire::ticket::Ticket;
-
-/// The prefix that distinguishes these frames from replication messages. A replication message has a 4-byte checksum
-/// and then MessagePack, in which no value starts with `0xc1`.
-const FRAME_MARK: [u8; 5] = [0, 0, 0, 0, 0xc1];
 
 /// What the size estimates of a message and of a call add to the payload, for all other fields.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
@@ -56,13 +53,12 @@ pub(crate) struct Batch {
     /// The latest epoch of those writes.
     pub(crate) epoch: Epoch,
     pub(crate) calls: Arc<Vec<Call>>,
-    /// The term of the sending node. The log applies the batch's writes only if that term has not ended. From wire
-    /// level 28.
+    /// The term of the sending node. The log applies the batch's writes only if that term has not ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) term: Option<Term>,
     /// How long ago the calls reached the sender, plus the round trip to the replica. The replica needs this to check
     /// that a TTL set by a call lasts its full length from the client's request (`strong::requests::leases`). `None` if
-    /// the calls were sent at once. From wire level 29.
+    /// the calls were sent at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) age: Option<Duration>,
 }
@@ -74,7 +70,7 @@ pub(crate) struct Call {
     #[serde(with = "serde_bytes")]
     pub(crate) operation: Vec<u8>,
     pub(crate) kind: CallKind,
-    /// In strong mode, an id that makes it safe to retry the call at another replica. From wire level 24.
+    /// In strong mode, an id that makes it safe to retry the call at another replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ticket: Option<Box<Ticket>>,
     /// The calls that one client has submitted together form a run. This is the index of the first call in this call's
@@ -114,7 +110,7 @@ pub(crate) enum Decline {
     Loading,
     /// It lacks earlier writes of the sender, such as those in [`Batch::after`].
     Behind,
-    /// The batch contains writes, and the replica's node cannot store them, for this reason. From wire level 22.
+    /// The batch contains writes, and the replica's node cannot store them, for this reason.
     Unwritable(String),
 }
 
@@ -128,7 +124,7 @@ pub(crate) struct Outgoing {
 impl Message {
     pub(crate) fn encode(&self, shard: ShardId) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.estimated_bytes());
-        bytes.extend(FRAME_MARK);
+        bytes.extend(ROUTED_PREFIX);
         msgpack::append(&mut bytes, &(shard, self));
         bytes
     }
@@ -146,7 +142,7 @@ impl Message {
             _ => return None,
         };
         let mut splitter = MessageSplitter::new(shard, kind, frame);
-        split_payloads(&mut splitter, &frame[FRAME_MARK.len()..]);
+        split_payloads(&mut splitter, &frame[ROUTED_PREFIX.len()..]);
         // The subject tells the transfer which batch it carries, so that the batch's deadline is extended meanwhile.
         Some(splitter.split_rest()?.with_subject(Subject::Requests([id].into_iter().collect())))
     }
@@ -155,7 +151,7 @@ impl Message {
     pub(crate) fn decode(
         frame: &[u8],
     ) -> Option<Result<(ShardId, Self), rmp_serde::decode::Error>> {
-        Some(msgpack::decode(frame.strip_prefix(&FRAME_MARK)?))
+        Some(msgpack::decode(frame.strip_prefix(&ROUTED_PREFIX)?))
     }
 
     /// Returns the approximate encoded size.
@@ -209,7 +205,7 @@ mod tests {
     fn a_replication_message_never_decodes_as_a_cluster_message() {
         let sender = Sender { shard: ShardId(1), epoch: Epoch(0), origin: Origin(1) };
         let mut frame = codec::encode(&sender.envelope(Replication::Credit { round: RoundId(1) }));
-        frame[..4].copy_from_slice(&FRAME_MARK[..4]);
+        frame[..4].copy_from_slice(&ROUTED_PREFIX[..4]);
         assert!(Message::decode(&frame).is_none());
         let decoded = Message::decode(&Message::Confirmed { id: 7 }.encode(ShardId(3)));
         assert!(matches!(decoded, Some(Ok((ShardId(3), Message::Confirmed { id: 7 })))));

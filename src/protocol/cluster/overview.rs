@@ -28,8 +28,6 @@ pub(crate) struct Overview {
     pub(crate) missing_node_count: usize,
     /// The absent members that shut down cleanly.
     pub(crate) resting: BTreeSet<NodeId>,
-    /// The cluster's wire level.
-    pub(crate) level: u8,
     consistency_flag: Mode,
 }
 
@@ -67,7 +65,6 @@ impl Overview {
                 || reaches_majority && !control.is_superseded(),
             missing_node_count,
             resting: control.resting_members().collect(),
-            level: control.wire_level(),
             consistency_flag,
         }
     }
@@ -140,7 +137,7 @@ impl Overview {
     /// planner's other edits: `leave_out_of_switch`, `remove_resting` and `keep_copies_after_loss`.
     pub(crate) fn planned_table(&self, up: &BTreeSet<NodeId>) -> Table {
         let mut table = self.table().clone();
-        planner::remove_departed(&mut table, &self.departed, self.level);
+        planner::remove_departed(&mut table, &self.departed);
         planner::follow_consistency_flags(&mut table, &self.resting);
         planner::plan(&mut table, self.layout, up);
         table

@@ -23,7 +23,6 @@ use super::layout::Layout;
 use super::table::{Placement, Role, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::majority::Tally;
 
 /// The most replicas that catch up at one node at the same time, so that the node can still serve its clients.
@@ -32,18 +31,16 @@ const JOINING_PER_NODE_MAX: usize = 2;
 /// Removes the `departed` nodes, which have left or were retired, from the table and from all shards.
 ///
 /// If all serving replicas of a shard were on such nodes, the shard is *lost*. Those replicas stay listed, because a
-/// node may return with the data. A node without a data directory (`is_volatile`) loses its data when it stops, so from
-/// wire `level` 22 its replicas are removed even then. A shard that is left without any replica restarts empty.
-pub(crate) fn remove_departed(table: &mut Table, departed: &BTreeSet<NodeId>, level: u8) {
-    let may_restart_empty = level >= LEVEL_22;
-    let is_volatile =
-        |node: &NodeId| may_restart_empty && table.nodes.get(node).is_some_and(|it| it.is_volatile);
+/// node may return with the data. A node without a data directory (`is_volatile`) loses its data when it stops, so its
+/// replicas are removed even then. A shard that is left without any replica restarts empty.
+pub(crate) fn remove_departed(table: &mut Table, departed: &BTreeSet<NodeId>) {
+    let is_volatile = |node: &NodeId| table.nodes.get(node).is_some_and(|it| it.is_volatile);
     for placement in &mut table.shards {
         let is_lost = placement.is_lost(departed);
         placement.members.retain(|(node, role)| {
             !departed.contains(node) || is_lost && *role == Role::Serving && !is_volatile(node)
         });
-        if may_restart_empty && is_lost && placement.members.is_empty() {
+        if is_lost && placement.members.is_empty() {
             *placement = Placement { emptied_in: Some(table.version + 1), ..Placement::default() };
         } else if is_lost && placement.serving().next().is_none() {
             // No serving replica is left, so the replicas that were handing over serve again.

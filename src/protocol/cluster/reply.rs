@@ -7,19 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::command::operation::Answer;
 use crate::protocol::model::id::ShardId;
-use crate::protocol::model::level::{LEVEL_24, LEVEL_25};
 use crate::protocol::model::replica_state::Wait;
 use crate::protocol::model::stamp::{Dot, Stamp};
-use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
+use crate::protocol::wire::relayed::Relayed;
 
 /// Estimated sizes on the wire: of an `Executed` reply without its answer, and of any other reply.
 const EXECUTED_OVERHEAD_BYTES: usize = 64;
 const REFUSAL_BYTES: usize = 16;
 
-/// The reply to one call. The first two variants are encoded like those of [`Relayed`], which older nodes read. The
-/// others need at least wire level 24.
+/// The reply to one call.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
     Executed {
@@ -31,10 +29,10 @@ pub(crate) enum Reply {
     Waited(Refusal, Wait),
     /// The replica cannot propose the write in its ticket's epoch, and so has not used the ticket.
     TicketUnused,
-    /// The ticket's epoch has ended, and no replica has applied the write. From wire level 25.
+    /// The ticket's epoch has ended, and no replica has applied the write.
     TicketExpired,
     /// The term under which the client's node sent the call has ended, and no replica has applied the call. Carries the
-    /// current term. From wire level 28.
+    /// current term.
     Void(Term),
 }
 
@@ -50,14 +48,11 @@ impl From<Relayed> for Reply {
 }
 
 impl Reply {
-    /// Converts an outcome to the most specific reply that nodes at wire `level` can decode.
-    pub(crate) fn new(outcome: Outcome, level: u8) -> Self {
+    pub(crate) fn new(outcome: Outcome) -> Self {
         match outcome.answer {
-            Err(Failure::WaitTimedOut(refusal, wait)) if level >= LEVEL_24 => {
-                Self::Waited(refusal, wait)
-            }
-            Err(Failure::TicketExpired) if level >= LEVEL_25 => Self::TicketExpired,
-            Err(Failure::TicketNotApplied | Failure::TicketExpired) => Self::TicketUnused,
+            Err(Failure::WaitTimedOut(refusal, wait)) => Self::Waited(refusal, wait),
+            Err(Failure::TicketExpired) => Self::TicketExpired,
+            Err(Failure::TicketNotApplied) => Self::TicketUnused,
             Err(Failure::TermEnded(term)) => Self::Void(term),
             _ => Relayed::from(outcome).into(),
         }
@@ -96,18 +91,12 @@ impl Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::msgpack;
-
     #[test]
-    fn replies_keep_the_old_encoding_until_level_24_adds_the_wait_reason() {
+    fn a_reply_keeps_the_reason_of_a_wait() {
         let (refusal, wait, shard) = (Refusal::Switching, Wait::LateWrites, ShardId(3));
         let waited = Outcome::failed(Failure::WaitTimedOut(refusal, wait));
-        for outcome in [waited.clone(), Outcome::answered(Answer::Integer(7))] {
-            let released = msgpack::encode(&Relayed::from(outcome.clone()));
-            assert_eq!(msgpack::encode(&Reply::new(outcome, 23)), released);
-        }
         assert_eq!(
-            Reply::new(waited, 24).into_outcome(shard).answer,
+            Reply::new(waited).into_outcome(shard).answer,
             Err(Failure::ShardWaitTimedOut(refusal, wait, shard))
         );
     }

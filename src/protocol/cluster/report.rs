@@ -10,7 +10,6 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::startup::Unready;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Fingerprint;
@@ -21,7 +20,7 @@ pub(crate) struct NodeReport {
     /// The version of the placement table that the node follows.
     pub(crate) version: u64,
     pub(crate) replicas: BTreeMap<ShardId, ReplicaReport>,
-    /// Present from wire level 22.
+    /// A node of 0.11.0 sends none until it has learned the wire level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     condition: Option<Condition>,
 }
@@ -77,8 +76,7 @@ impl NodeReport {
     ) -> Self {
         let loading = replicas.iter().filter(|(_, it)| it.is_loading).map(|(id, _)| *id).collect();
         let condition = Condition { links: control.peers().collect(), unwritable, loading };
-        let condition = (control.wire_level() >= LEVEL_22).then_some(condition);
-        Self { version, replicas, condition }
+        Self { version, replicas, condition: Some(condition) }
     }
 }
 
@@ -112,7 +110,7 @@ impl Reports {
         })
     }
 
-    /// Returns a node's `Condition`, or `None` if the node has not answered or the wire level is below 22.
+    /// Returns a node's `Condition`, or `None` if the node has not answered.
     pub(crate) fn condition(&self, node: NodeId) -> Option<&Condition> {
         self.0.get(&node)?.condition.as_ref()
     }

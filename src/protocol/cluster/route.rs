@@ -46,7 +46,7 @@ use crate::protocol::command::task::Task;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::hedge_delay::HedgeDelay;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::{LEVEL_28, LEVEL_29, LEVEL_31};
+use crate::protocol::model::level::LEVEL_31;
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::{doubt, slack};
@@ -142,10 +142,10 @@ pub(crate) struct Route<T> {
     pending_batches: BTreeMap<u64, PendingBatch<T>>,
     pending_bytes: usize,
     last_batch_id: u64,
-    /// The node's incarnation number, for this route's tickets. `None` below wire level 24, which has no tickets.
+    /// The node's incarnation number, for this route's tickets. `None` until `enable_tickets`.
     incarnation: Option<u64>,
     ticket_issuer: Issuer,
-    /// This node's term in the shard; `None` below wire level 28, which has no terms.
+    /// This node's term in the shard; `None` until `enable_tickets`.
     term: Option<Term>,
     /// The cluster's wire level.
     level: u8,
@@ -444,9 +444,9 @@ impl<T> Route<T> {
     }
 
     /// From now on, gives tickets to strong writes that go to other nodes, so that they can be retried if their replica
-    /// is lost. `level` is the cluster's wire level; from level 28, batches also carry a term.
+    /// is lost. Batches then also carry a term. `level` is the cluster's wire level.
     pub(crate) fn enable_tickets(&mut self, incarnation: u64, level: u8) {
-        self.term = self.term.or((level >= LEVEL_28).then(Term::default));
+        self.term.get_or_insert_default();
         (self.incarnation, self.level) = (Some(incarnation), level);
     }
 
@@ -872,9 +872,8 @@ impl<T> Route<T> {
     fn build_batch(&self, now: Time, id: u64, to: NodeId, pending: &PendingBatch<T>) -> Batch {
         let writes_elsewhere = self.recent_writes.iter().filter(|write| write.holder != to);
         let epoch = writes_elsewhere.clone().map(|write| write.epoch).max().unwrap_or_default();
-        // From wire level 29, a batch that has waited at this node tells the replica how long, plus one round trip.
-        let reports_age =
-            pending.term.is_some() && self.level >= LEVEL_29 && now > pending.received_at;
+        // A batch that has waited at this node tells the replica how long, plus one round trip.
+        let reports_age = pending.term.is_some() && now > pending.received_at;
         Batch {
             id,
             after: writes_elsewhere.map(|write| write.dot).collect(),

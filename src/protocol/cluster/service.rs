@@ -19,7 +19,6 @@ use crate::protocol::command::operation::{Moment, Refused};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::event::Submission;
@@ -308,11 +307,11 @@ impl BatchExecutor {
             split::to_cluster_cursor(self.layout, shard.config().shard, &mut outcome);
         }
         let written = outcome.written.clone();
-        let mut reply = Reply::new(outcome, shard.wire_level());
+        let mut reply = Reply::new(outcome);
         let bytes = reply.bytes();
         if bytes > REMOTE_REPLY_BYTES_MAX && caller.node != shard.config().node {
             let too_long = Outcome::failed(Failure::ReplyTooLong).with_writes(written);
-            reply = Reply::new(too_long, shard.wire_level());
+            reply = Reply::new(too_long);
         }
         match outbox.last_mut() {
             Some(Outgoing { to, message: Message::Replies { batch, replies } })
@@ -354,9 +353,7 @@ fn decline_if_unwritable(
         // has closed.
         return Some(Decline::Loading);
     }
-    // Release 0.2.0 cannot decode `Decline::Unwritable`. So below wire level 22 the batch is accepted, and `submit`
-    // fails each such write separately.
-    (cx.shard.wire_level() >= LEVEL_22).then(|| Decline::Unwritable(reason.to_owned()))
+    Some(Decline::Unwritable(reason.to_owned()))
 }
 
 /// Whether this replica forwards requests to voters and has links to some, but has completed a handshake with none of

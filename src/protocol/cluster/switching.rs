@@ -11,7 +11,6 @@ use super::report::Reports;
 use super::table::Table;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::wire::switch::{SwitchOrder, Switched};
 
@@ -47,15 +46,12 @@ pub(crate) fn unreachable(
 
 /// Returns the shards that have too few live replicas to switch.
 pub(crate) fn stuck_shards(overview: &Overview, reports: &Reports, to: Mode) -> Vec<ShardId> {
-    let can_replace_voters = overview.level >= LEVEL_22;
     overview.shards_where(|shard, placement| {
         let is_done = placement.is_settled && overview.table().mode == to;
-        // A shard needs no quorum if it is already in the target mode. Nor does it need one in eventual mode from wire
-        // level 22, because it can then replace its lost voters.
+        // A shard needs no quorum if it is already in the target mode. Nor does it need one in eventual mode,
+        // because it can then replace its lost voters.
         let can_switch = reports.serving(shard, placement).iter().any(|(_, report)| {
-            report.has_quorum
-                || report.mode == to
-                || can_replace_voters && report.mode == Mode::Eventual
+            report.has_quorum || report.mode == to || report.mode == Mode::Eventual
         });
         !is_done && (placement.is_lost(&overview.departed) || !can_switch)
     })
@@ -63,14 +59,14 @@ pub(crate) fn stuck_shards(overview: &Overview, reports: &Reports, to: Mode) -> 
 
 /// Asks all shards to switch, and removes the nodes that `order` leaves out. Returns the outcome instead if there is
 /// nothing to begin.
-pub(crate) fn begin(table: &mut Table, order: &SwitchOrder, level: u8) -> Option<Switched> {
+pub(crate) fn begin(table: &mut Table, order: &SwitchOrder) -> Option<Switched> {
     if table.settled_mode() == Some(order.to) {
         return Some(Switched::Already { epoch: last_epoch(table) });
     }
     if !table.switch_to(order.to) {
         return Some(Switched::Underway);
     }
-    planner::remove_departed(table, &order.without.iter().copied().collect(), level);
+    planner::remove_departed(table, &order.without.iter().copied().collect());
     None
 }
 

@@ -47,7 +47,7 @@ pub(crate) struct NodeEntry {
     /// Whether the node has no data directory.
     pub(crate) is_volatile: bool,
     /// Set for a node that has joined a running cluster: the time, by its own clock, until which it counts as new (see
-    /// `Table::visitors`). The node clears this itself. Present from wire level 23.
+    /// `Table::visitors`). The node clears this itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) new_until: Option<WallTime>,
 }

@@ -8,7 +8,7 @@ use crate::protocol::model::database::Database;
 use crate::protocol::model::time::WallTime;
 
 /// The client library name that `quorumor import` and `restore --as-new` send with `CLIENT SETINFO LIB-NAME`. Such a
-/// connection gets `Context::decides_locally`, and from wire level 26 `Context::is_copy`.
+/// connection gets `Context::decides_locally`, and `Context::is_copy`.
 pub(crate) const COPY_LIBRARY: &str = "quorumor-copy";
 
 /// The settings that the client's connection and node attach to a request.
@@ -34,7 +34,7 @@ pub(crate) struct Context {
     pub(crate) level: Option<u8>,
     /// Whether the task is part of an import or restore. Importing the same key at two nodes must merge into one value.
     /// So the positions of a list's elements then do not depend on the writer, and restoring an absent key writes no
-    /// tombstone for the whole key. From wire level 26.
+    /// tombstone for the whole key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_copy: bool,
     /// The time from which relative TTLs count, as chosen by the voter that proposed the task's log entry. In strong

@@ -32,7 +32,7 @@ use crate::msgpack;
 use crate::protocol::model::cell::Cells;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::{LEVEL_22, LEVEL_23, LEVEL_26, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_MAX, LEVEL_MIN};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Extent, Limit, Reader, Store};
 
@@ -78,7 +78,7 @@ pub(crate) enum Step<'a> {
     /// Parks a blocked client at one replica. The shard handles this step itself, and it never enters the log.
     Wait(#[serde(borrow)] Wait<'a>),
     /// Applies orphans as new writes, for `quorumor orphans --apply`. With `overwrites`, they also replace newer
-    /// writes. From wire level 22.
+    /// writes.
     Adopt {
         #[serde(borrow)]
         keys: Vec<OrphanedKey<'a>>,
@@ -404,28 +404,39 @@ impl<'a> Task<'a> {
         self.step.keys().into_iter().map(move |key| database.stored_key(key.0))
     }
 
-    /// Encodes the task for a log entry or another node. `is_out_of_memory` says whether this node is at its memory
-    /// limit. A tagged task carries it, so that all replicas that run a script agree on whether to refuse its writes.
+    /// Encodes the task for another node, with the level that it has. `is_out_of_memory` says whether this node is at its
+    /// memory limit. A tagged task carries it, so that all replicas that run a script agree on whether to refuse its
+    /// writes.
     pub(crate) fn encode(&self, is_out_of_memory: bool) -> Vec<u8> {
-        self.encode_at(self.context.level.unwrap_or_default(), is_out_of_memory)
-    }
-
-    /// Encodes the task for a log at wire level `level`. An operation with a default context stays plain, and carries
-    /// no level. The exception is an increment such as `INCR`: from level 23 it may write a count instead of a string.
-    /// All voters must write the same, so it is tagged with the level.
-    pub(crate) fn encode_at(&self, level: u8, is_out_of_memory: bool) -> Vec<u8> {
-        if let Step::Operation(operation) = &self.step
-            && self.context == Context::default()
-            && (level < LEVEL_23 || !operation.increments())
-        {
+        if let Some(operation) = self.plain_operation() {
             return operation.encode();
         }
+        // The context's fields are positional, so `is_copy` needs a level before it.
+        let level = self.context.level.or(self.context.is_copy.then_some(LEVEL_MIN));
+        self.encode_tagged(level, is_out_of_memory)
+    }
+
+    /// Encodes the task for a log at wire level `level`. A plain operation carries no level. The exception is an
+    /// increment such as `INCR`, which may write a count or a string. All voters must write the same, so it is tagged.
+    pub(crate) fn encode_at(&self, level: u8, is_out_of_memory: bool) -> Vec<u8> {
+        match self.plain_operation() {
+            Some(operation) if !operation.increments() => operation.encode(),
+            _ => self.encode_tagged(Some(level), is_out_of_memory),
+        }
+    }
+
+    /// Returns the task's operation, if that has a default context.
+    fn plain_operation(&self) -> Option<&Operation<'a>> {
+        match &self.step {
+            Step::Operation(operation) if self.context == Context::default() => Some(operation),
+            _ => None,
+        }
+    }
+
+    fn encode_tagged(&self, level: Option<u8>, is_out_of_memory: bool) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(256);
         bytes.push(TAG);
-        // Voters of older releases do not know these fields: `is_copy` came with level 26, and `level` with 22.
-        let is_copy = self.context.is_copy && level >= LEVEL_26;
-        let level = Some(level).filter(|level| *level >= LEVEL_22);
-        let context = Context { is_full: is_out_of_memory, level, is_copy, ..self.context };
+        let context = Context { is_full: is_out_of_memory, level, ..self.context };
         msgpack::append(&mut bytes, &(context, &self.step));
         bytes
     }
@@ -580,13 +591,12 @@ mod tests {
 
     const IS_OUT_OF_MEMORY: bool = false;
 
-    /// At level 21 a task is encoded in the format of 0.2.0. Above that it carries its level, and an unknown level is
-    /// rejected.
+    /// A task without a level is encoded as 0.2.0 stored it. An unknown level is rejected.
     #[test]
     fn a_task_carries_its_level() {
         let task = Task::new(Context::default(), Step::Flush { is_all: true });
         let bytes_of_0_2_0 = b"\xc2\x92\x96\x00\xc2\xc2\xc2\xc2\xc0\x81\xa5Flush\x91\xc3";
-        assert_eq!(task.encode_at(21, IS_OUT_OF_MEMORY), bytes_of_0_2_0);
+        assert_eq!(task.encode(IS_OUT_OF_MEMORY), bytes_of_0_2_0);
         assert_eq!(Task::decode(bytes_of_0_2_0).unwrap(), task);
         let bytes = task.encode_at(LEVEL_MAX, IS_OUT_OF_MEMORY);
         let decoded = Task::decode(&bytes).unwrap();
@@ -597,18 +607,12 @@ mod tests {
         assert!(Task::decode(&task.encode_at(LEVEL_MAX + 1, IS_OUT_OF_MEMORY)).is_err());
     }
 
-    /// Voters below level 26 do not know `is_copy`, so at those levels a task must encode as if it were not set.
     #[test]
-    fn copy_flag_is_encoded_only_from_level_26() {
+    fn a_copy_stays_one_when_it_is_routed_or_logged() {
         let step = Step::Batch { watched: Vec::new(), steps: Vec::new() };
-        let plain = Task::new(Context::default(), step.clone());
         let copy = Task::new(Context { is_copy: true, ..Context::default() }, step);
-        for level in 21..LEVEL_26 {
-            assert_eq!(
-                copy.encode_at(level, IS_OUT_OF_MEMORY),
-                plain.encode_at(level, IS_OUT_OF_MEMORY)
-            );
+        for bytes in [copy.encode(IS_OUT_OF_MEMORY), copy.encode_at(LEVEL_MAX, IS_OUT_OF_MEMORY)] {
+            assert!(Task::decode(&bytes).unwrap().context.is_copy);
         }
-        assert!(Task::decode(&copy.encode_at(LEVEL_26, IS_OUT_OF_MEMORY)).unwrap().context.is_copy);
     }
 }

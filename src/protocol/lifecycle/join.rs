@@ -33,7 +33,6 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::cell::{CellWrite, Content, Key, Stamped, Write};
 use crate::protocol::model::fold::{CausalContext, FOLD_KEY, Fold};
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Lamport};
 use crate::protocol::model::version::VersionVector;
@@ -104,16 +103,10 @@ pub(crate) struct Plan {
     pub(crate) loses_dots: bool,
 }
 
-/// Why a copy cannot be joined now.
+/// A copy cannot be joined now. It lacks the record of the peer's fold, or data that this replica needs from it, such as
+/// the base of a mode switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum JoinBlocker {
-    /// The copy lacks the record of the peer's fold, or data that this replica needs from it, such as the base of a
-    /// mode switch.
-    IncompleteCopy,
-    /// This replica has cells of an origin that the peer's fold has dropped. Members below wire level 23 would reject
-    /// those cells.
-    WireLevelTooLow,
-}
+pub(crate) struct IncompleteCopy;
 
 /// The peer's side of a join.
 pub(crate) struct Peer<'a> {
@@ -143,8 +136,8 @@ struct Join<'a> {
 
 impl Peer<'_> {
     /// Returns the record of the peer's fold, if it has folded.
-    pub(crate) fn fold(&self, state: &Replicated) -> Result<Option<Fold>, JoinBlocker> {
-        let record = |marker| self.copy.find_fold(state, marker).ok_or(JoinBlocker::IncompleteCopy);
+    pub(crate) fn fold(&self, state: &Replicated) -> Result<Option<Fold>, IncompleteCopy> {
+        let record = |marker| self.copy.find_fold(state, marker).ok_or(IncompleteCopy);
         self.vector.marker().map(record).transpose()
     }
 }
@@ -260,7 +253,7 @@ pub(crate) fn plan(
     state: &Replicated,
     trust: Trust<'_>,
     peer: Option<Peer<'_>>,
-) -> Result<Plan, JoinBlocker> {
+) -> Result<Plan, IncompleteCopy> {
     let (empty, has_no_peer) = (VersionVector::default(), peer.is_none());
     let peer = peer.unwrap_or(Peer {
         node: NodeId(0),
@@ -305,7 +298,7 @@ pub(crate) fn plan(
     let deleted = cells.into_iter().flat_map(|(key, cells)| join.plan_key(key, cells, &mut plan));
     let tombstones = join.backdated_tombstones(deleted.collect());
     plan.to_merge.extend(tombstones);
-    join.plan_vector_and_horizon(their_origins, horizon, &mut plan)?;
+    join.plan_vector_and_horizon(their_origins, horizon, &mut plan);
     Ok(plan)
 }
 
@@ -422,7 +415,7 @@ impl Join<'_> {
         their_origins: BTreeSet<Origin>,
         horizon: &VersionVector,
         plan: &mut Plan,
-    ) -> Result<(), JoinBlocker> {
+    ) {
         let Self { state, trust, their_context, unshared_fold, .. } = self;
         let mut ours = self.own_dots(their_origins, plan);
         let mut new_horizon = state.horizon().clone();
@@ -460,25 +453,7 @@ impl Join<'_> {
         plan.loses_dots = trust.is_damaged
             || unshared_fold.is_some()
             || !CausalContext { vector: &new_horizon, ..*their_context }.covers(state.horizon());
-        // Below wire level 23, a vector must not list an origin that its fold has dropped.
-        if let Some(fold) = their_context.fold.filter(|_| state.level().get() < LEVEL_23) {
-            let dropped_origins: Vec<_> = ours
-                .iter()
-                .map(|(origin, _)| origin)
-                .filter(|origin| fold.drops(*origin))
-                .collect();
-            if dropped_origins.iter().any(|origin| plan.kept_dots.origin(*origin).is_some()) {
-                return Err(JoinBlocker::WireLevelTooLow);
-            }
-            plan.loses_dots |= !dropped_origins.is_empty();
-            dropped_origins.into_iter().for_each(|origin| {
-                [&mut ours, &mut new_horizon]
-                    .into_iter()
-                    .for_each(|vector| vector.remove_origin(origin))
-            });
-        }
         (plan.vector, plan.horizon) = (ours, new_horizon);
-        Ok(())
     }
 
     /// Returns the dots that this replica contributes to the new vector. `their_origins` are the origins of the peer's

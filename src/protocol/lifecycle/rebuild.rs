@@ -15,17 +15,16 @@
 
 use std::time::Duration;
 
-use super::join::{EarlyMerge, FullCopy, JoinBlocker, Peer, Plan, Trust, plan};
+use super::join::{EarlyMerge, FullCopy, IncompleteCopy, Peer, Plan, Trust, plan};
 use super::roster::Roster;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::gossip::delta::PATIENCE;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::event::{Distrust, Event, Notice};
+use crate::protocol::wire::event::{Distrust, Event};
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::message::RoundId;
 
@@ -37,9 +36,6 @@ const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
 /// How long a resyncing node waits for a full copy while all of its peers are resyncing too, or no other member is
 /// left.
 pub const LONELY_MAX: Duration = Duration::from_secs(30);
-
-/// How long a replica waits before it fetches the copy again, if the cluster's wire level was too low for the join.
-const UPGRADE_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// A replica's state for fetching a full copy, with or without a resync.
 #[derive(Debug, Default)]
@@ -257,8 +253,8 @@ impl Resync {
         self.copy.take().map(|(_, copy)| copy)
     }
 
-    /// Plans a join with the copy of `peer`. If the copy is unusable, returns `None`, and postpones the join or gives
-    /// up this source. Without a `peer`, plans to end the resync with the local data. The caller passes
+    /// Plans a join with the copy of `peer`. If the copy is unusable, returns `None`, and gives up
+    /// this source. Without a `peer`, plans to end the resync with the local data. The caller passes
     /// `left_out_ledger` only if a switch to strong mode went ahead without this replica.
     pub(crate) fn plan(
         &mut self,
@@ -303,37 +299,17 @@ impl Resync {
             (false, _) => plan(state, trust, Some(peer)),
             // This replica is ahead of its source, so the resync ends with the local data.
             (true, None) if running.is_some() => Ok(Plan::unchanged(state)),
-            (true, _) => Err(JoinBlocker::IncompleteCopy),
+            (true, _) => Err(IncompleteCopy),
         };
-        match planned {
-            Ok(plan) => return Some(plan),
-            Err(JoinBlocker::IncompleteCopy) if running.is_none() => {
-                gossip.set_full_copy_source(None)
-            }
-            Err(JoinBlocker::IncompleteCopy) => {
-                _ = self.postpone(gossip, now, state.config().interval)
-            }
-            Err(JoinBlocker::WireLevelTooLow)
-                if self.postpone(gossip, now, UPGRADE_RETRY_PAUSE) =>
-            {
-                state.notify(Notice::Warning(format!(
-                    "this node has writes that the cluster can take only at wire level {LEVEL_23}. It serves its own \
-                     data, and rejoins once every member runs 0.4.0 or later without --wire-level"
-                )));
-            }
-            Err(JoinBlocker::WireLevelTooLow) => {}
-        }
-        None
-    }
-
-    /// Requests no copy for `pause`, because the last one was unusable. A resync also gives up its source. Returns
-    /// whether this is the first postponement since the last join or start.
-    fn postpone(&mut self, gossip: &mut Gossip, now: Time, pause: Duration) -> bool {
-        if let Some(running) = &mut self.running {
-            running.preferred_source = None;
+        if planned.is_err() {
             gossip.set_full_copy_source(None);
+            // A resync gives up its source, and requests no copy for a while.
+            if let Some(running) = &mut self.running {
+                running.preferred_source = None;
+                self.next_request_at = now + state.config().interval;
+            }
         }
-        std::mem::replace(&mut self.next_request_at, now + pause) == Time::START
+        planned.ok()
     }
 
     /// Delays all handshakes until the journal is durable up to `token`; see `awaited_durable_token`.

@@ -26,7 +26,6 @@ use crate::protocol::model::cell::{CellWrite, Content, Field, Write};
 use crate::protocol::model::config::Config;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
@@ -494,27 +493,19 @@ impl Roster {
         self.declarations().any(|it| it.fixes_voters)
     }
 
-    /// Returns a message naming two active members that might get different results from a script at this wire level,
-    /// if there are any. A member's *dialect* describes how its build runs scripts: from level 22 by the hash of a Lua
-    /// self-test (`Dialect::fingerprint`), and before that by the platform.
-    pub(crate) fn script_dialect_conflict(&self, level: u8) -> Option<String> {
+    /// Returns a message naming two active members that might get different results from a script, if there are any.
+    /// A member's *dialect* describes how its build runs scripts, by the hash of a Lua self-test (`Dialect::fingerprint`).
+    pub(crate) fn script_dialect_conflict(&self) -> Option<String> {
         let dialect = |(node, _)| Some((node, self.declaration(node)?.dialect.as_ref()?));
         let mut dialects = self.active_members().filter_map(dialect);
         let (first_node, first) = dialects.next()?;
-        let (other, remedy) = match level {
-            LEVEL_22.. => (
-                dialects.find(|(_, dialect)| dialect.fingerprint != first.fingerprint)?,
-                "Run release archives on both, or retire one",
-            ),
-            _ => (
-                dialects.find(|(_, dialect)| dialect.platform != first.platform)?,
-                "Raise the cluster to wire level 22, or retire one",
-            ),
-        };
+        let other = dialects.find(|(_, dialect)| dialect.fingerprint != first.fingerprint)?;
         let [one, other] = [(first_node, first), other].map(|(node, dialect)| {
             format!("{} ({})", self.describe_member(node), dialect.platform)
         });
-        Some(format!("{one} and {other} may compute different results. {remedy}"))
+        Some(format!(
+            "{one} and {other} may compute different results. Run release archives on both, or retire one"
+        ))
     }
 
     /// Formats a member's name, if it is known, and its id.

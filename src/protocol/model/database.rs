@@ -46,7 +46,7 @@ impl Database {
     /// The database that a connection begins with.
     pub(crate) const DEFAULT: Self = Self(0);
 
-    /// The database of probe keys. Needs wire level 26.
+    /// The database of probe keys.
     pub(crate) const PROBES: Self = Self(DATABASES as u8);
 
     /// The databases of clients.

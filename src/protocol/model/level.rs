@@ -1,36 +1,11 @@
-//! The wire levels of the releases. `docs/formats.md` lists all that each level adds, and has the rules for adding one.
+//! The wire levels that this build speaks, and those at which the meaning of stored data changes. `docs/formats.md` has
+//! the rules for adding one.
+//!
+//! A log entry, a strong epoch and a fold each record the level at which they were made, and keep it. Every replica must
+//! derive the same cells from them, however much later it does so.
 
-/// The level of 0.2.0, the first that was negotiated. A member whose roster entry names no level speaks only this one.
-pub(crate) const LEVEL_FIRST: u8 = 21;
-
-/// The level of 0.3.0. It adds folds, and scripts that run alike on all platforms.
-pub(crate) const LEVEL_22: u8 = 22;
-
-/// The level of 0.4.0. It adds the backlog for retired members, and relayed links.
-pub(crate) const LEVEL_23: u8 = 23;
-
-/// The level of 0.5.0. It adds tickets for forwarded writes, and merges late writes through the log.
-pub(crate) const LEVEL_24: u8 = 24;
-
-/// The level of 0.6.0. It adds transfers of large values, and feeds for watches.
-pub(crate) const LEVEL_25: u8 = 25;
-
-/// The level of 0.7.0. It adds queries for conflict records, bundles of consensus messages, and a separate database for
-/// the keys that `compare --attach` writes.
-pub(crate) const LEVEL_26: u8 = 26;
-
-/// The level of 0.8.0. It adds the frames with which the receivers of a large value exchange its stripes.
-pub(crate) const LEVEL_27: u8 = 27;
-
-/// The level of 0.9.0. It adds terms and cutoffs, requests for the voters' clocks, and measurements of a link's loss
-/// and rate.
-pub(crate) const LEVEL_28: u8 = 28;
-
-/// The level of 0.10.0. It adds requests for a cutoff, the age of a repeated request, and confirmation of lost packets.
-pub(crate) const LEVEL_29: u8 = 29;
-
-/// The level of 0.11.0. It adds the traces of `compare --attach`.
-pub(crate) const LEVEL_30: u8 = 30;
+/// The lowest level of this build, which is that of the previous release.
+pub(crate) const LEVEL_MIN: u8 = 30;
 
 /// The level of 0.12.0. It adds capped starts of TTLs, the query for a member's clients, and the `MergeRules` for
 /// deletes, TTLs and counts.
@@ -38,3 +13,21 @@ pub(crate) const LEVEL_31: u8 = 31;
 
 /// The highest level of this build.
 pub(crate) const LEVEL_MAX: u8 = LEVEL_31;
+
+/// The level of stored data that names none.
+pub(crate) const LEVEL_FIRST: u8 = 21;
+
+/// From this level, a script in the log is metered, and runs alike on all platforms.
+pub(crate) const LEVEL_METERED_SCRIPTS: u8 = 22;
+
+/// From this level, a script in the log is also charged for the work that Lua does inside tables.
+pub(crate) const LEVEL_SAMPLED_TABLES: u8 = 23;
+
+/// From this level, an increment in the log may write a count instead of a string.
+pub(crate) const LEVEL_LOGGED_COUNTS: u8 = 23;
+
+/// From this level, the log writes cells with which late writes can merge. Strong epochs and folds record their level.
+pub(crate) const LEVEL_LATE_WRITES: u8 = 24;
+
+/// From this level, an asynchronous flush affects the new keys of only its own database.
+pub(crate) const LEVEL_FLUSH_PER_DATABASE: u8 = 25;

@@ -136,7 +136,7 @@ impl Shard {
             self.waiters.add(now, token, task.context.database, wait, &mut output.outcomes);
         } else if task.step.has_script()
             && task.step.is_write()
-            && let Some(conflict) = self.roster.script_dialect_conflict(self.wire_level())
+            && let Some(conflict) = self.roster.script_dialect_conflict()
         {
             // Two members' builds might compute different results for this script, so do not run it. A task with a
             // ticket may be a retry, whose first attempt another replica has run. Its client must then not be told that

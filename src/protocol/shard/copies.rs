@@ -1,8 +1,7 @@
 //! Tracks one client's wait for peers to hold a write, as in `WAIT`.
 //!
 //! The node queries each peer for the write's dot. A peer that lacks the write says so, and answers a second time when
-//! the write arrives. The query is repeated because it can be lost with its link, and because a peer below wire level
-//! 24 answers only once.
+//! the write arrives. The query is repeated because it can be lost with its link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +9,6 @@ use std::time::Duration;
 use super::Shard;
 use crate::protocol::gossip::queries::{DotRequester, QUERY_LIFETIME};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_24;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::event::StrongInput;
@@ -31,20 +29,12 @@ pub(crate) struct Copies {
     holders: BTreeSet<NodeId>,
     /// For each linked peer: when it was last queried, and the delay until the next query.
     queried: BTreeMap<NodeId, (Time, Duration)>,
-    /// Whether a peer that lacks the write confirms it on arrival, without another query.
-    peers_answer_again: bool,
 }
 
 impl Copies {
     /// Starts waiting for copies of `dot`. Peers' answers appear in the shard's output as replies to `token`.
     pub(crate) fn new(token: Token, dot: Dot) -> Self {
-        Self {
-            token,
-            dot,
-            holders: BTreeSet::new(),
-            queried: BTreeMap::new(),
-            peers_answer_again: false,
-        }
+        Self { token, dot, holders: BTreeSet::new(), queried: BTreeMap::new() }
     }
 
     /// Returns how many peers hold the write.
@@ -54,7 +44,6 @@ impl Copies {
 
     /// Queries the peers that are new or due. Call it every [`RETRY_DELAY_MIN`].
     pub(crate) fn query_peers(&mut self, shard: &mut Shard, now: Time, output: &mut Output) {
-        self.peers_answer_again = shard.wire_level() >= LEVEL_24;
         self.queried.retain(|peer, _| shard.gossip.peers().live(*peer).is_some());
         let unconfirmed = shard
             .peers()
@@ -92,7 +81,7 @@ impl Copies {
     pub(crate) fn on_reply(&mut self, reply: &Reply) {
         match *reply {
             Reply::Answer { peer, covers: true, .. } => self.holders.extend([peer]),
-            Reply::Answer { peer, .. } if self.peers_answer_again => {
+            Reply::Answer { peer, .. } => {
                 // The peer will answer again by itself, so query it only rarely.
                 self.queried.entry(peer).and_modify(|(_, delay)| *delay = RETRY_DELAY_MAX);
             }

@@ -11,7 +11,6 @@ use super::Shard;
 use crate::protocol::lifecycle::startup::{Launch, Referral, Startup, StartupView, Unready};
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::integrity::Duty;
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::replica_state::MissingData;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::why::Writer;
@@ -247,8 +246,6 @@ impl Shard {
     }
 
     /// Whether this node may lead a fold now. All of these must be true:
-    ///
-    /// - The cluster's wire level has folds, which came with level 22.
     /// - Of the active members and the retired ones with a backlog, this node has the lowest id, and it exchanges
     ///   writes with all of them.
     /// - Neither this node nor any peer is leaving, or is waiting for a full copy.
@@ -273,8 +270,7 @@ impl Shard {
             || self.roster.is_leaving() || self.gossip.full_copy_source().is_some();
         let is_history_changing =
             || self.is_switching() || self.is_recovering() || self.hard_state().is_superseded();
-        self.wire_level() >= LEVEL_22
-            && is_lowest_and_linked()
+        is_lowest_and_linked()
             && !has_leaving_or_resyncing_peer()
             && has_strong_epoch_base()
             && ledger.has_last_strong_data(self.state.vector())

@@ -10,7 +10,6 @@ use crate::protocol::lifecycle::startup::{Launch, Startup, Unready};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::integrity::Duty;
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::event::StrongInput;
@@ -174,9 +173,7 @@ impl Shard {
         self.state.set_now(now);
         // Put the delayed pushes into `output`, so that the new entry is sent together with them.
         self.gossip.restore_held_pushes(output);
-        // The mark exists from wire level 22.
-        if self.wire_level() >= LEVEL_22
-            && self.state.may(Duty::Membership)
+        if self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
             && self.roster.begin_rest(&self.state, &self.gossip)
         {

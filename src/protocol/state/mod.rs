@@ -41,7 +41,6 @@ use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::integrity::Integrity;
-use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::{Intervals, VersionVector};
@@ -329,10 +328,9 @@ impl Replicated {
         self.transfers.withdraw_pushes(|dot| self.store.stamp(dot).is_some())
     }
 
-    /// Whether large values travel as transfers. That needs the node's `Transfers`, and wire level 25, from which all
-    /// members understand them.
+    /// Whether large values travel as transfers. That needs the node's `Transfers`.
     pub(crate) fn uses_transfers(&self) -> bool {
-        self.transfers.is_attached() && self.level.get() >= LEVEL_25
+        self.transfers.is_attached()
     }
 
     pub(crate) fn epoch(&self) -> Epoch {

@@ -27,7 +27,6 @@ use std::time::Duration;
 use super::context::{Context, FollowUp};
 use crate::protocol::command::operation::Answer;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;
@@ -38,22 +37,11 @@ use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Call, Ledger};
 use crate::protocol::wire::member::{Clearance, Handshake};
 pub(crate) use batch::LateBatch;
-use batch::{BATCH_BYTES, WOULD_DELETE_PART_OF_STREAM, deletes_part_of_stream, is_late};
+use batch::{WOULD_DELETE_PART_OF_STREAM, deletes_part_of_stream, is_late};
 pub(crate) use expired::delete_expired;
 
 /// The pause after a batch has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// The smallest size limit of a batch. Below wire level 25, a member starts with this limit.
-///
-/// Those levels have no large-value transfers, so every vote and every retry of the log sends the whole batch again. If
-/// a batch took longer to send than the log's timers allow, the log would retry, and each retry would slow the link
-/// further.
-const BATCH_BYTES_MIN: usize = 2 << 10;
-
-/// Below wire level 25, the size limit adapts to the link. It doubles if the last batch merged within this time, and
-/// halves otherwise.
-const QUICK_MERGE_TIME: Duration = Duration::from_millis(25);
 
 /// The progress of steps 2 to 4. The late dots themselves are in the store.
 #[derive(Debug, Default)]
@@ -70,10 +58,6 @@ pub(crate) struct LateWrites {
     has_checked_streams: bool,
     /// The dots of the batch in flight.
     dots_in_flight: Option<VersionVector>,
-    /// When the last batch was sent.
-    sent_at: Time,
-    /// The size limit of the last batch.
-    bytes_max: usize,
     /// No batch is sent before this time.
     retry_at: Time,
     /// Set in step 4: the last dot of each origin that still had late dots then. See `take_resumed_late_dots`.
@@ -254,17 +238,10 @@ impl LateWrites {
                 return None;
             }
         }
-        let bytes_max = match cx.now.since(self.sent_at) {
-            _ if cx.state.level().get() >= LEVEL_25 => BATCH_BYTES,
-            took if took < QUICK_MERGE_TIME => self.bytes_max * 2,
-            _ => self.bytes_max / 2,
-        };
-        self.bytes_max = bytes_max.clamp(BATCH_BYTES_MIN, BATCH_BYTES);
         if cx.hard_state.is_strong_mode()
-            && let Some((batch, dots)) =
-                LateBatch::of_oldest_writes(cx.state, ledger, self.bytes_max)
+            && let Some((batch, dots)) = LateBatch::of_oldest_writes(cx.state, ledger)
         {
-            (self.dots_in_flight, self.sent_at) = (Some(dots), cx.now);
+            self.dots_in_flight = Some(dots);
             return Some(batch.to_call(cx.state.wall()));
         }
         self.resume_serving(cx);

@@ -14,7 +14,6 @@ use crate::protocol::command::operation::{Argument, Refused};
 
 use crate::protocol::model::cell::{Key, Seen, Stamped};
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::model::stamp::Dot;
 
 use crate::protocol::state::Replicated;
@@ -44,17 +43,15 @@ pub(crate) struct Orphans {
     unapplied_by_key: BTreeSet<(Key, Dot)>,
 }
 
-/// Converts one key's orphans into the argument of the step that applies them. From wire level 23, it also has their
+/// Converts one key's orphans into the argument of the step that applies them. It also has their
 /// history: their dots, and the dots that their writers had seen.
-pub(crate) fn orphaned_key<'a>(key: &'a Key, orphans: &[Orphan], level: u8) -> OrphanedKey<'a> {
+pub(crate) fn orphaned_key<'a>(key: &'a Key, orphans: &[Orphan]) -> OrphanedKey<'a> {
     let cells = orphans
         .iter()
         .map(|orphan| (orphan.stamp, orphan.cell.field.clone(), orphan.cell.content.clone()));
-    let history = (level >= LEVEL_23).then(|| {
-        let mut seen = Seen::default();
-        orphans.iter().flat_map(|orphan| orphan.cell.seen.iter()).for_each(|dot| seen.insert(dot));
-        History { dots: orphans.iter().map(|orphan| orphan.dot).collect(), seen }
-    });
+    let mut seen = Seen::default();
+    orphans.iter().flat_map(|orphan| orphan.cell.seen.iter()).for_each(|dot| seen.insert(dot));
+    let history = Some(History { dots: orphans.iter().map(|orphan| orphan.dot).collect(), seen });
     OrphanedKey { key: Argument(key), cells: cells.collect(), history }
 }
 

@@ -1,5 +1,5 @@
 //! Lets a voter fetch the outcomes of its own log entries from other voters, when it will never apply those entries
-//! itself. The messages for this exist from wire level 26.
+//! itself.
 //!
 //! Suppose that voter A proposes an entry for its clients, and then falls behind. B and C decide the entry in slot 100,
 //! apply it, and later truncate their logs beyond that slot. A now no longer follows the log, and will skip slot 100 by
@@ -18,15 +18,11 @@ use serde::{Deserialize, Serialize};
 use super::requests::{RequestContext, Requests};
 use crate::msgpack;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_26;
-use crate::protocol::wire::compat::Relayed;
+use crate::protocol::wire::framing::RECALL_PREFIX;
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::relayed::Relayed;
 use crate::protocol::wire::strong_message::StrongMessage;
-
-/// The prefix that marks the bytes of a [`StrongMessage::Core`] as a [`Recall`]. The consensus library's messages begin
-/// with `QP`.
-const PREFIX: &[u8] = b"QA\x01";
 
 /// The most entries that are cached per proposer: more than it can have undecided.
 const ENTRIES_MAX: usize = 72;
@@ -52,7 +48,7 @@ pub(super) enum Recall {
 /// node whose disk is behind may drop it.
 pub(crate) fn is_consensus(message: &Message) -> bool {
     let Message::Strong(message) = message else { return false };
-    matches!(&**message, StrongMessage::Core { bytes, .. } if !bytes.starts_with(PREFIX))
+    matches!(&**message, StrongMessage::Core { bytes, .. } if !bytes.starts_with(RECALL_PREFIX))
 }
 
 /// The outcomes of other voters' entries, by proposer, with the most recently active proposer last.
@@ -111,7 +107,7 @@ impl OutcomeCache {
 impl Recall {
     /// Returns `None` for the library's messages, and for malformed ones, which the library then rejects.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        msgpack::decode(bytes.strip_prefix(PREFIX)?).ok()
+        msgpack::decode(bytes.strip_prefix(RECALL_PREFIX)?).ok()
     }
 
     /// If this voter no longer follows the log, asks all voters for the outcomes of the entries that it still waits
@@ -119,11 +115,9 @@ impl Recall {
     pub(super) fn request(requests: &Requests, cx: &mut RequestContext<'_>) {
         let is_due = !cx.hard_state.following && !requests.has_no_proposals();
         let Some(by) = cx.log.incarnation().filter(|_| is_due) else { return };
-        if cx.state.level().get() >= LEVEL_26 {
-            let (request, hard_state) =
-                (Self::Ask { by, numbers: requests.undecided_entry_numbers() }, cx.hard_state);
-            hard_state.ledger.voter_set.values().for_each(|node| request.send(cx, *node));
-        }
+        let (request, hard_state) =
+            (Self::Ask { by, numbers: requests.undecided_entry_numbers() }, cx.hard_state);
+        hard_state.ledger.voter_set.values().for_each(|node| request.send(cx, *node));
     }
 
     /// Answers an `Ask` from the cache, or passes the outcomes in an `Answer` to the clients that wait for them.
@@ -168,7 +162,13 @@ impl Recall {
 
     fn send(&self, cx: &mut RequestContext<'_>, node: NodeId) {
         if cx.peers.live(node).is_some() {
-            cx.log.send_side_message(cx.state, cx.hard_state, node, (PREFIX, self), cx.output);
+            cx.log.send_side_message(
+                cx.state,
+                cx.hard_state,
+                node,
+                (RECALL_PREFIX, self),
+                cx.output,
+            );
         }
     }
 }

@@ -22,8 +22,8 @@
 //!
 //! # Timeouts and limits
 //! A write is *in doubt* from when it is proposed or forwarded until its outcome arrives. If the node stops waiting for
-//! that outcome, it *gives up* the write, and the client gets `UNKNOWN`. From wire level 28, such a write cannot take
-//! effect after a later request of the same node (`terms`). From level 29, the reply to a write that sets a relative
+//! that outcome, it *gives up* the write, and the client gets `UNKNOWN`. Such a write cannot take
+//! effect after a later request of the same node (`terms`). The reply to a write that sets a relative
 //! TTL waits until the voters' clocks confirm that the TTL did not start too early (`leases`).
 //!
 //! The queues are bounded in count, bytes and time. A request's deadline is extended only for work that the request
@@ -50,11 +50,11 @@ use crate::protocol::model::{doubt, slack};
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::late::LateBatch;
 use crate::protocol::wire::boundary::{Output, move_all};
-use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, Phase};
 use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
+use crate::protocol::wire::relayed::Relayed;
 pub(crate) use leases::TtlStartCheck;
 use log_wait::LogDelay;
 use proposing::{EntryDraft, ProposedEntry};

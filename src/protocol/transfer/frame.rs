@@ -22,10 +22,7 @@ use super::padding::PaddingBudget;
 use super::stripes::Striping;
 use crate::msgpack;
 use crate::protocol::model::id::ShardId;
-
-/// The prefix of every frame. It cannot begin another message: MessagePack never uses its fifth byte, and a routed
-/// message has 0 as its fourth.
-const PREFIX: [u8; 5] = [0, 0, 0, 1, 0xc1];
+use crate::protocol::wire::framing::TRANSFER_PREFIX;
 
 /// The purpose of a message. It determines which requests get longer deadlines while the message is in transit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -61,7 +58,7 @@ pub(super) enum Frame {
         mark: u64,
         unwanted: Option<PartName>,
         /// The total bytes of the acknowledged peer's own parts that have arrived at this frame's sender, directly or
-        /// through forwarders. Since wire level 28.
+        /// through forwarders.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         arrived: Option<u64>,
     },
@@ -70,29 +67,27 @@ pub(super) enum Frame {
     /// Reports that the sender's transfers for these shards are making progress. Repeated as long as they are.
     Moving(BTreeSet<ShardId>),
     /// Reports that these requests of the receiver are waiting at the sender, or that their replies are in transit.
-    /// Repeated periodically. Since wire level 26.
+    /// Repeated periodically.
     Pending(RequestIds),
-    /// Reports that a long command is blocking the sender. Repeated periodically. Since wire level 26.
+    /// Reports that a long command is blocking the sender. Repeated periodically.
     Busy,
-    /// The sender will not send the parts of these offers. If it is lost, the receiver requests them again. Since wire
-    /// level 26.
+    /// The sender will not send the parts of these offers. If it is lost, the receiver requests them again.
     Withdrawn(BTreeSet<u64>),
-    /// An offer whose receivers exchange its large parts as stripes. Since wire level 27.
+    /// An offer whose receivers exchange its large parts as stripes.
     Striped(Offer, Striping),
-    /// Requests a range of a part from the sender of the offer with this ID. Repeated after a stall. Since wire
-    /// level 27.
+    /// Requests a range of a part from the sender of the offer with this ID. Repeated after a stall.
     WantRange(u64, PartName, Range<usize>),
     /// Requests a stripe from its forwarder. An empty range cancels the request. If it is lost, the stripe lags and is
-    /// fetched from the source. Since wire level 27.
+    /// fetched from the source.
     Forward(PartName, Range<usize>),
-    /// Requests an `Echo` of this time, in nanoseconds on the sender's clock. Sent repeatedly. Since wire level 27.
+    /// Requests an `Echo` of this time, in nanoseconds on the sender's clock. Sent repeatedly.
     Ping(u64),
     /// Answers `Ping` with the same time.
     Echo(u64),
-    /// Reports the fraction of the sender's packets that this link loses, when that has changed. Since wire level 28.
+    /// Reports the fraction of the sender's packets that this link loses, when that has changed.
     Loss(f32),
     /// Requests `Padding` frames with this request number, to measure the link's rate. If it is lost, the measured rate
-    /// is 0. Since wire level 28.
+    /// is 0.
     WantPadding(u8, PaddingBudget),
     /// Filler bytes for the `WantPadding` with the number `request`.
     Padding { request: u8, mark: Option<u64>, is_last: bool, bytes: Bytes },
@@ -137,19 +132,19 @@ pub(super) struct Piece {
 
 /// Whether a received frame belongs to a transfer.
 pub(crate) fn is_frame(frame: &[u8]) -> bool {
-    frame.starts_with(&PREFIX)
+    frame.starts_with(&TRANSFER_PREFIX)
 }
 
 impl Frame {
     pub(super) fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(256);
-        bytes.extend(PREFIX);
+        bytes.extend(TRANSFER_PREFIX);
         msgpack::append(&mut bytes, self);
         bytes.into()
     }
 
     pub(super) fn decode(frame: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
-        msgpack::decode(frame.strip_prefix(&PREFIX).unwrap_or_default())
+        msgpack::decode(frame.strip_prefix(&TRANSFER_PREFIX).unwrap_or_default())
     }
 }
 

@@ -53,9 +53,8 @@ impl Transfers {
         if fastest_rate.is_none()
             && !is_measuring
             && !queue_delay.was_busy(now, IDLE_TICKS_BEFORE_MEASURING * TICK)
-            && let Some((peer, link)) = links
-                .iter_mut()
-                .find(|(_, it)| it.estimate.has_unconfirmed_rise() && it.supports_measurement())
+            && let Some((peer, link)) =
+                links.iter_mut().find(|(_, it)| it.estimate.has_unconfirmed_rise() && it.is_up)
         {
             actions.send_control(
                 *peer,
@@ -94,7 +93,7 @@ impl Transfers {
         budget: PaddingBudget,
     ) -> Option<Packet> {
         let mut state = self.0.lock();
-        let link = state.links.get_mut(&peer).filter(|it| it.supports_measurement())?;
+        let link = state.links.get_mut(&peer).filter(|it| it.is_up)?;
         link.estimate.receive_capacity = Rate::default();
         let request = link.padding.start_measurement(now, link.estimate.round_trip()?, budget);
         Some(Packet::control(peer, &request))
@@ -120,8 +119,7 @@ impl State {
     /// Sends the pings and loss reports that are due.
     fn send_pings_and_losses(&mut self, now: Time, actions: &mut Actions) {
         let Self { links, queue_delay, .. } = self;
-        // Pings came with the same wire level as stripes.
-        for (peer, link) in links.iter_mut().filter(|(_, it)| it.supports_stripes()) {
+        for (peer, link) in links.iter_mut().filter(|(_, it)| it.is_up) {
             // Ping if the estimate wants an exact sample (an *echo*), or to check an unconfirmed rise while the queues
             // are empty.
             if link.estimate.take_due_echo()
@@ -129,9 +127,7 @@ impl State {
             {
                 actions.send_control(*peer, &Frame::Ping(now.as_nanos()));
             }
-            if link.supports_measurement()
-                && let Some(loss) = link.estimate.take_loss_report()
-            {
+            if let Some(loss) = link.estimate.take_loss_report() {
                 actions.send_control(*peer, &Frame::Loss(loss));
             }
         }

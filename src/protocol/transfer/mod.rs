@@ -1,4 +1,4 @@
-//! Moves large values between nodes: once per receiver, and without delaying small messages. Needs wire level 25.
+//! Moves large values between nodes: once per receiver, and without delaying small messages.
 //!
 //! A node has one [`Transfers`] for all of its shards. It sits between message encoding and the links.
 //!
@@ -53,6 +53,7 @@ use crate::protocol::model::estimate::LoadDetector;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::{Lane, Packet};
+use crate::protocol::wire::framing::PIECE_EXCHANGE;
 use crate::protocol::wire::message::RoundId;
 use activity::Activity;
 use cache::{Cache, Part, PartName};
@@ -74,7 +75,7 @@ pub(crate) const TICK: Duration = Duration::from_millis(500);
 
 /// The id of the long-lived stream that carries pieces. It is a `RoundId` because `Lane::Exchange` names its streams by
 /// that type. Votes and pushes have priority over this stream.
-pub(crate) const PIECE_STREAM: RoundId = RoundId(u64::MAX - 16);
+const PIECE_STREAM: RoundId = RoundId(PIECE_EXCHANGE);
 
 /// A transfer has stalled after this time without a piece, plus 4 round trips.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -103,8 +104,6 @@ pub(crate) struct Transfers(Arc<Mutex<State>>);
 pub(crate) struct LinkProperties {
     /// The round trip of the handshake, which is the initial estimate.
     pub(crate) round_trip: Duration,
-    /// The link's wire level.
-    pub(crate) level: u8,
     /// Whether the link crosses the network straight to the peer: it is not relayed, and the peer is on another
     /// machine. Only such links use stripes.
     pub(crate) is_direct: bool,
@@ -320,7 +319,7 @@ impl Transfers {
     pub(crate) fn report_busy(&self, now: Time) -> Vec<Packet> {
         let (mut state, mut actions) = (self.0.lock(), Actions::default());
         if state.activity.blocked_at.insert(None, now).is_none_or(|at| now.since(at) >= TICK / 2) {
-            let peers = state.links.iter().filter(|(_, link)| link.supports_progress_reports());
+            let peers = state.links.iter().filter(|(_, link)| link.is_up);
             peers.for_each(|(peer, _)| actions.send_control(*peer, &Frame::Busy));
         }
         actions.send
@@ -387,7 +386,7 @@ impl State {
         for (peer, link) in links.iter() {
             activity.record_pending(now, &link.active_requests(now, Kind::Request));
             let replies = link.active_requests(now, Kind::Reply);
-            if link.supports_progress_reports() && !replies.is_empty() {
+            if link.is_up && !replies.is_empty() {
                 actions.send_control(*peer, &Frame::Pending(replies));
             }
         }

@@ -1,5 +1,5 @@
 //! Measures the rate from a peer by requesting *padding*: frames of filler bytes. Padding respects the link's
-//! flow-control window, so votes still get through. Needs wire level 28.
+//! flow-control window, so votes still get through.
 //!
 //! The rate is a request's total bytes divided by its total time. Frames wait behind a lost packet and then arrive
 //! together, so a rate over a shorter interval could exceed the link's capacity.

@@ -73,8 +73,6 @@ struct ParkedMessage {
     /// The time without a piece after which the message's sender counts as stalled. But once that sender has been
     /// silent for half of this time, the message's parts are already requested from other peers that have offered them.
     stall_timeout: Duration,
-    /// Whether the sender's link supports stripes.
-    supports_stripes: bool,
     /// How long the message's parts stay cached.
     cache_lifetime: Duration,
     parked_at: Time,
@@ -149,11 +147,10 @@ impl ParkedMessage {
 
 impl Fetch {
     /// Returns the id of the source's offer, which is needed to request single stripes from it (`Frame::WantRange`).
-    /// Returns `None` if the part is not striped, or the source does not support stripes.
+    /// Returns `None` if the part is not striped.
     fn striped_offer_id(&self, parked: &BTreeMap<u64, ParkedMessage>) -> Option<u64> {
         let waiting_messages = self.parked_keys.iter().filter_map(|key| parked.get(key));
-        let mut from_source =
-            waiting_messages.filter(|it| it.from == self.source && it.supports_stripes);
+        let mut from_source = waiting_messages.filter(|it| it.from == self.source);
         from_source.find_map(|it| it.offer.id).filter(|_| self.assembly.is_striped())
     }
 
@@ -220,12 +217,11 @@ impl Receiving {
             missing.insert(name);
             present.extend(part);
         }
-        let (stall_timeout, supports_stripes) = (link.stall_timeout(), link.supports_stripes());
+        let stall_timeout = link.stall_timeout();
         let (lifetime, parts) = (lifetime(length, stall_timeout), BTreeMap::new());
         let mut parked = ParkedMessage {
             from,
             stall_timeout,
-            supports_stripes,
             cache_lifetime: lifetime,
             parked_at: now,
             charged_bytes: inline_bytes,
@@ -369,8 +365,7 @@ impl Receiving {
         }
         self.last_piece_at.insert(from, now);
         if let Some(mark) = mark {
-            let arrived =
-                self.arrived_bytes.get(&from).copied().filter(|_| link.supports_measurement());
+            let arrived = self.arrived_bytes.get(&from).copied().filter(|_| link.is_up);
             actions.send_control(
                 from,
                 &Frame::Ack { mark, unwanted: (!is_wanted).then_some(name), arrived },

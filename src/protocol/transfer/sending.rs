@@ -41,7 +41,6 @@ use super::window::{QueueDelay, Window};
 use super::{LinkProperties, STALL_TIMEOUT};
 use crate::protocol::model::estimate::Estimate;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::{LEVEL_26, LEVEL_27, LEVEL_28};
 use crate::protocol::model::share::Share;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
@@ -99,8 +98,9 @@ pub(crate) struct Receipt(Arc<AtomicBool>);
 /// The sending side of one link, with the link's estimates.
 #[derive(Debug, Default)]
 pub(super) struct Sending {
-    /// The link's wire level.
-    level: u8,
+    /// Whether `set_link` has described the link. A frame can also cross a link that is not announced, or has just closed.
+    /// Such a link is not measured, and gets no reports.
+    pub(super) is_up: bool,
     /// Whether the link is neither relayed nor within one machine.
     is_direct: bool,
     pub(super) estimate: Estimate,
@@ -172,34 +172,19 @@ impl Receipt {
 }
 
 impl Sending {
-    pub(super) fn set_link(
-        &mut self,
-        LinkProperties { round_trip, level, is_direct }: LinkProperties,
-    ) {
-        (self.level, self.is_direct) = (level, is_direct);
+    pub(super) fn set_link(&mut self, LinkProperties { round_trip, is_direct }: LinkProperties) {
+        (self.is_up, self.is_direct) = (true, is_direct);
         self.estimate.begin(round_trip);
-    }
-
-    /// Whether the peer knows the frames for stripes and pings.
-    pub(super) fn supports_stripes(&self) -> bool {
-        self.level >= LEVEL_27
     }
 
     /// Whether this node may fetch stripes from the peer as a forwarder.
     pub(super) fn can_be_forwarder(&self) -> bool {
-        self.supports_stripes() && self.is_direct
+        self.is_direct
     }
 
-    /// Whether the peer helps to measure the link: it reports how many bytes have arrived and how many packets are
-    /// lost, and sends filler bytes (padding) on request.
-    pub(super) fn supports_measurement(&self) -> bool {
-        self.level >= LEVEL_28
-    }
-
-    /// Whether to try stripes with this peer: the link is direct, the peer has not fallen back to whole copies, and it
-    /// reports arrivals, which the trial needs.
+    /// Whether to try stripes with this peer: the link is direct, and the peer has not fallen back to whole copies.
     pub(super) fn should_stripe(&self, now: Time) -> bool {
-        self.supports_measurement() && self.is_direct && !self.trial_stats.has_fallen_back(now)
+        self.is_direct && !self.trial_stats.has_fallen_back(now)
     }
 
     /// Whether a striped offer is open.
@@ -220,11 +205,6 @@ impl Sending {
     /// Returns the bytes per second that the link has recently delivered, alongside this node's other traffic.
     pub(super) fn recent_rate(&self) -> usize {
         self.window.bytes_delivered_in(Duration::from_secs(1))
-    }
-
-    /// Whether the peer knows the frames `Pending`, `Busy` and `Withdrawn`.
-    pub(super) fn supports_progress_reports(&self) -> bool {
-        self.level >= LEVEL_26
     }
 
     pub(super) fn set_queue_delay(&mut self, delay: Duration) {
@@ -267,7 +247,7 @@ impl Sending {
             return None;
         }
         let carried_bytes_max = self.carried_bytes_max();
-        let receiver_index = forwarders.iter().position(|it| *it == to && self.supports_stripes());
+        let receiver_index = forwarders.iter().position(|it| *it == to);
         // A consensus message has forwarders only so that a lagging voter can fetch its parts from other peers. That
         // voter forwards nothing itself.
         let is_forwarder = receiver_index.is_some() && kind != Kind::Log;

@@ -51,7 +51,7 @@ pub(super) struct Striping {
     /// The receiver's index in `forwarders`.
     pub(super) receiver_index: usize,
     /// Whether the receiver must fetch all stripes from the source, because the source is measuring the rate of whole
-    /// copies. Each piece from the source updates this flag. Since wire level 28.
+    /// copies. Each piece from the source updates this flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_source_only: bool,
 }

@@ -110,11 +110,7 @@ impl Mesh {
     }
 }
 
-/// Returns a link at this wire level. From level 26 a peer reports its progress and can withdraw offers. From level 28
-/// it has all that stripes need.
-fn direct_link(level: u8) -> LinkProperties {
-    LinkProperties { round_trip: Duration::ZERO, level, is_direct: true }
-}
+const DIRECT_LINK: LinkProperties = LinkProperties { round_trip: Duration::ZERO, is_direct: true };
 
 /// Returns `bytes` random bytes.
 fn value(seed: u64, bytes: usize) -> Bytes {
@@ -219,22 +215,22 @@ fn stripes_arrive_intact_although_frames_are_lost_repeated_or_cut_short() {
         );
         let values = [value(1, rng.usize(100_000..300_000)), value(2, rng.usize(9_000..150_000))];
         let message = message(0, &values);
-        mesh.push(&message, |_, _| direct_link(28));
+        mesh.push(&message, |_, _| DIRECT_LINK);
         mesh.run(|_, frame| disturb_frame(frame, &mut rng));
         assert!(mesh.arrived == vec![message; NODES - 1], "seed {seed}");
     }
 }
 
-/// Node 4 runs release 0.7.0 (wire level 26), so it gets a whole copy of 900 kB. Nodes 1 to 3 each get a stripe of 300
+/// Node 4 has only relayed links, so it gets a whole copy of 900 kB. Nodes 1 to 3 each get a stripe of 300
 /// kB. Nodes 1 and 2 are linked only through a relay, so they fetch each other's stripe from node 0, which sends 2,400
 /// kB in all.
 #[test]
-fn old_peers_and_relayed_links_carry_no_stripes() {
+fn relayed_links_carry_no_stripes() {
     let (mut mesh, mut sent) = (Mesh::default(), [0; NODES]);
     let message = message(0, &[value(1, 900_000)]);
     mesh.push(&message, |one, other| LinkProperties {
-        is_direct: (one, other) != (1, 2),
-        ..direct_link(if other == 4 { 26 } else { 28 })
+        is_direct: (one, other) != (1, 2) && other != 4,
+        ..DIRECT_LINK
     });
     mesh.run(|from, frame| {
         match Frame::decode(&frame).unwrap() {
@@ -251,7 +247,7 @@ fn old_peers_and_relayed_links_carry_no_stripes() {
 #[test]
 fn a_part_damaged_by_a_forwarder_is_refetched_from_its_source() {
     let (mut mesh, message) = (Mesh::default(), message(0, &[value(1, 200_000)]));
-    mesh.push(&message, |_, _| direct_link(28));
+    mesh.push(&message, |_, _| DIRECT_LINK);
     mesh.run(|from, frame| match Frame::decode(&frame).unwrap() {
         Frame::Piece(piece) if from == 1 => {
             vec![Frame::Piece(Piece { bytes: value(2, piece.bytes.len()), ..piece }).encode()]
@@ -270,7 +266,7 @@ fn only_a_directly_linked_voter_fetches_missed_entries_from_the_other_holders() 
     // The sender counts each peer to which it has offered a part as a holder of that part. Node 1 is the first, so
     // there is no other holder to fetch from. Node 2's link is not direct. Only node 3 gets stripes.
     let is_striped = [(1, true), (2, false), (3, true)].map(|(peer, is_direct)| {
-        node.link_up(NodeId(peer), LinkProperties { is_direct, ..direct_link(28) });
+        node.link_up(NodeId(peer), LinkProperties { is_direct, ..DIRECT_LINK });
         let (frame, _) = node.offer(at(1), NodeId(peer), &outline).unwrap();
         matches!(Frame::decode(&frame), Ok(Frame::Striped(..)))
     });
@@ -298,7 +294,7 @@ fn an_entry_is_in_transit_only_while_its_own_parts_are_being_sent() {
 #[test]
 fn stripes_are_freed_if_their_writer_dies_halfway() {
     let (mut mesh, mut sent) = (Mesh::default(), 0);
-    mesh.push(&message(0, &[value(1, 400_000)]), |_, _| direct_link(28));
+    mesh.push(&message(0, &[value(1, 400_000)]), |_, _| DIRECT_LINK);
     let nodes = mesh.nodes.clone();
     mesh.run(|from, frame| {
         sent += if from == 0 { frame.len() } else { 0 };
@@ -370,34 +366,34 @@ fn only_awaited_work_and_long_commands_extend_a_deadline() {
 /// A requester extends the deadline of a forwarded request while the peer says that it still works on it.
 ///
 /// The peer `voter` first reports requests 7, 8 and 10 as pending. Later it reports that a long command blocks it,
-/// which counts for all requests to it, but not for those to `other`. The peer `old` is at wire level 25, which has no
-/// such reports, so any progress of the shard's transfers counts for its requests.
+/// which counts for all requests to it, but not for those to `other`. The link to `unlinked` is not up, so it has no
+/// reports, and any progress of the shard's transfers counts for its requests.
 #[test]
 fn a_forwarded_request_counts_as_pending_if_reported_or_its_peer_is_busy() {
-    let [(requester, old), (voter, other)] = [(NodeId(0), NodeId(3)), (NodeId(1), NodeId(2))];
+    let [(requester, unlinked), (voter, other)] = [(NodeId(0), NodeId(3)), (NodeId(1), NodeId(2))];
     let [requester_node, voter_node] = [Transfers::default(), Transfers::default()];
-    for (node, peer, level) in
-        [(&requester_node, voter, 26), (&requester_node, other, 26), (&requester_node, old, 25)]
-            .into_iter()
-            .chain([(&voter_node, requester, 26), (&voter_node, old, 25)])
+    for (node, peer) in
+        [(&requester_node, voter), (&requester_node, other), (&voter_node, requester)]
     {
-        node.link_up(peer, direct_link(level));
+        node.link_up(peer, DIRECT_LINK);
+    }
+    for (node, peer) in [(&requester_node, voter), (&voter_node, requester)] {
         node.receive(at(10), peer, &Frame::Moving([SHARD].into()).encode()).unwrap();
     }
     let [requester_shard, mut voter_shard] =
         [&requester_node, &voter_node].map(|it| ShardTransfers::new(it, SHARD));
     let deliver = |now, packets: Vec<Packet>| {
-        assert!(packets.iter().map(|it| it.to).eq([requester]), "an old peer gets no report");
+        assert!(packets.iter().map(|it| it.to).eq([requester]), "an unlinked peer gets no report");
         requester_node.receive(now, voter, &packets[0].bytes).unwrap();
     };
     voter_shard.report_pending(
         at(11),
-        [(requester, 7), (requester, 8), (old, 9), (requester, 10)].into_iter(),
+        [(requester, 7), (requester, 8), (unlinked, 9), (requester, 10)].into_iter(),
     );
     deliver(at(11), take_packets(&mut voter_shard));
     let reported = [6, 7, 8, 9, 10].map(|id| requester_shard.pending_at(voter, id).is_some());
     assert_eq!(reported, [false, true, true, false, true]);
-    assert_eq!(requester_shard.pending_at(old, 9), Some(at(10)));
+    assert_eq!(requester_shard.pending_at(unlinked, 9), Some(at(10)));
     deliver(at(12), voter_node.report_busy(at(12)));
     assert_eq!([voter, other].map(|it| requester_shard.pending_at(it, 9)), [Some(at(12)), None]);
 }
@@ -407,7 +403,7 @@ fn a_forwarded_request_counts_as_pending_if_reported_or_its_peer_is_busy() {
 #[test]
 fn an_overwritten_push_is_withdrawn_unless_it_has_started_or_its_part_is_offered_again() {
     let mut mesh = Mesh::default();
-    mesh.nodes[1].link_up(NodeId(0), direct_link(26));
+    mesh.nodes[1].link_up(NodeId(0), DIRECT_LINK);
     let messages = Vec::from_iter((0..4).map(|it| message(0, &[value(it, 500_000)])));
     for (seq, message) in (0..).zip(&messages) {
         let cells = Subject::Cells([Dot { origin: Origin(1), seq }].into());

@@ -89,20 +89,13 @@ impl ShardTransfers {
     }
 
     /// Returns when this node's request `id` to `peer` was last known to be under way: it was in transit, it waited at
-    /// the peer, its reply was in transit, or a long command blocked the peer. A peer below wire level 26 does not
-    /// report this, so progress of any of the shard's transfers counts instead.
+    /// the peer, its reply was in transit, or a long command blocked the peer. Without a link there are no such reports,
+    /// so progress of any of the shard's transfers counts instead.
     pub(crate) fn pending_at(&self, peer: NodeId, id: u64) -> Option<Time> {
-        let (supports_reports, reported_at) = self.with_state(|state, _| {
-            (
-                state.links.get(&peer).is_some_and(|it| it.supports_progress_reports()),
-                state.activity.pending_at(id),
-            )
+        let (is_linked, reported_at) = self.with_state(|state, _| {
+            (state.links.get(&peer).is_some_and(|it| it.is_up), state.activity.pending_at(id))
         });
-        if supports_reports {
-            reported_at.max(self.peer_blocked_at(peer))
-        } else {
-            self.progressed_at()
-        }
+        if is_linked { reported_at.max(self.peer_blocked_at(peer)) } else { self.progressed_at() }
     }
 
     /// Tells peers which of their `requests` are still waiting at this node, so that they extend those deadlines. Each
@@ -119,10 +112,9 @@ impl ShardTransfers {
         let mut reports = BTreeMap::<_, RequestIds>::new();
         requests.for_each(|(peer, id)| reports.entry(peer).or_default().extend([id]));
         for (peer, ids) in reports {
-            let supports_reports = self.with_state(|state, _| {
-                state.links.get(&peer).is_some_and(|it| it.supports_progress_reports())
-            });
-            if supports_reports {
+            let is_linked =
+                self.with_state(|state, _| state.links.get(&peer).is_some_and(|it| it.is_up));
+            if is_linked {
                 self.outbox.push(Packet::control(peer, &Frame::Pending(ids)));
             }
         }
@@ -138,7 +130,7 @@ impl ShardTransfers {
         // Receivers forward the stripes of a part to each other. So once a striped part has begun to go out to one
         // receiver, `mark_started` keeps it from being withdrawn from the others, unless they lag.
         let started_parts = BTreeSet::from_iter(links.values().flat_map(|it| it.started_parts()));
-        for (peer, link) in links.iter_mut().filter(|(_, link)| link.supports_progress_reports()) {
+        for (peer, link) in links.iter_mut().filter(|(_, link)| link.is_up) {
             link.mark_started(&started_parts);
             let offer_ids = link.withdraw_pushes(*shard, &is_still_stored);
             if !offer_ids.is_empty() {

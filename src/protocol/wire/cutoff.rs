@@ -1,5 +1,4 @@
-//! Terms and cutoffs, which make the log ignore writes that no client waits for any more. They exist from wire level
-//! 28.
+//! Terms and cutoffs, which make the log ignore writes that no client waits for any more.
 //!
 //! The consensus library cannot withdraw an entry, so it may decide one minutes after the client was told `UNKNOWN`.
 //! For example, a client of node A sends `SET x 1` and gets `UNKNOWN`. It reads `x` and finds the old value. Only then

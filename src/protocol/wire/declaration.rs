@@ -30,10 +30,9 @@ pub(crate) struct Site {
 /// Identifies how a build runs scripts, so that members can detect whether they would compute different results.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Dialect {
-    /// The operating system and processor. At wire level 21, a script's results depend on them.
+    /// The operating system and processor. A message about differing fingerprints names them.
     pub(crate) platform: String,
-    /// The [fingerprint](crate::protocol::command::script::fingerprint) of how this build runs scripts. From level 22,
-    /// it is compared instead of the platform.
+    /// The [fingerprint](crate::protocol::command::script::fingerprint) of how this build runs scripts.
     pub(crate) fingerprint: u64,
 }
 
@@ -67,7 +66,7 @@ pub(crate) struct Declaration {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) since: Option<WallTime>,
     /// The member's earlier origins that [`Member::former`] lacks, oldest first. They let old writes be shown with
-    /// their writer's name. From wire level 26.
+    /// their writer's name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) past_origins: Vec<Origin>,
 }

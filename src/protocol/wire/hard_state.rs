@@ -2,7 +2,6 @@
 //! and its copy of the ledger.
 //!
 //! Only the methods in this file change a [`HardState`]. The exception is its ledger, which the log's entries change.
-//! "Level N" marks a field that exists from that wire level on.
 //!
 //! - A *group* is one log with its voters. It begins only after the members have *consented* to its initial
 //!   configuration. A member consents to only one group at a time, so that no two logs begin.
@@ -56,7 +55,7 @@ pub(crate) struct HardState {
     #[serde(default)]
     pub(crate) lineage: Lineage,
     /// Whether this member has late writes, which missed a switch to strong mode. It then sends its peers no data until
-    /// those writes can merge (`strong::late`). Level 24.
+    /// those writes can merge (`strong::late`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_late_writes: bool,
     /// Whether this member has begun a long catch-up with its peers and is still far behind. This has nothing to do
@@ -300,7 +299,7 @@ pub(crate) struct Applied {
     pub(crate) wall: WallTime,
     /// How many cells the log has written in the last strong epoch.
     pub(crate) count: u64,
-    /// The sessions, which record each sender's applied tickets, as far as the last slot has changed them. Level 24.
+    /// The sessions, which record each sender's applied tickets, as far as the last slot has changed them.
     #[serde(default, skip_serializing_if = "Sessions::is_empty")]
     pub(crate) sessions: Sessions,
 }

@@ -3,8 +3,7 @@
 //! The ledger records the cluster's epoch and mode, which writes of earlier epochs are valid, and the voters. Every
 //! voter applies the same entries in the same order, so all reach the same ledger. Non-voters copy a voter's.
 //!
-//! A *group* is one log with its voters. A cluster begins a new group if its voters are lost. "Level N" after a field
-//! means that the field exists from wire level N on.
+//! A *group* is one log with its voters. A cluster begins a new group if its voters are lost.
 //!
 //! # Epochs
 //! Even epochs are eventual, and odd ones strong. An aborted switch advances to the next eventual epoch: epochs never
@@ -111,7 +110,7 @@ pub(crate) struct Extension {
     pub(crate) legacy: Option<Epoch>,
     /// The tickets of the forwarded writes that the log has applied in this epoch.
     pub(crate) sessions: Sessions,
-    /// For each node, the lowest term whose writes the log still applies. Level 28.
+    /// For each node, the lowest term whose writes the log still applies.
     #[serde(default, skip_serializing_if = "Cutoffs::is_empty")]
     pub(crate) cutoffs: Cutoffs,
 }
@@ -153,7 +152,7 @@ pub(crate) struct Ledger {
     #[serde(default)]
     pub(crate) rewinds: u32,
     /// The earlier groups that lost their majority in eventual mode and were replaced, oldest first. Each is listed
-    /// with its id and the epoch of its replacement. Level 22.
+    /// with its id and the epoch of its replacement.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) replaced: Vec<([u8; 16], Epoch)>,
 }
@@ -173,18 +172,18 @@ pub struct Call {
     /// The id of a forwarded write, by which the log skips duplicates.
     #[serde(default)]
     pub(crate) ticket: Option<Ticket>,
-    /// The client's node and its term, if that node has forwarded or routed the call. Level 28.
+    /// The client's node and its term, if that node has forwarded or routed the call.
     #[serde(default)]
     pub(crate) author: Option<Author>,
     /// How long ago the client's node received the call. That node sets it when it sends the call again to another
-    /// voter. Never in the log. Level 29.
+    /// voter. Never in the log.
     ///
     /// A TTL must not start before its request arrived, or a lock would expire while its holder relies on it. It can if
     /// the first voter was paused with its clocks. With the age, the second voter detects that before it repeats the
     /// cached reply, and answers `UNKNOWN` instead; see `strong::requests::leases`.
     #[serde(default)]
     pub(crate) age: Option<Duration>,
-    /// Set when a voter returns the call unexecuted because it has no disk space for it. Never in the log. Level 29.
+    /// Set when a voter returns the call unexecuted because it has no disk space for it. Never in the log.
     #[serde(default)]
     pub(crate) lacks_space: bool,
     /// The number of the call's [run](crate::protocol::order) at this member. A run is the tasks that one connection
@@ -223,7 +222,7 @@ impl Serialize for CallRef<'_> {
     }
 }
 
-/// Encodes the call like a `CallRef`, unless a field of level 29 is set.
+/// Encodes the call like a `CallRef`, unless `age` or `lacks_space` is set.
 impl Serialize for Call {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { operation, moment, in_order, ticket, author, age, lacks_space, .. } = self;
@@ -303,7 +302,7 @@ pub(crate) enum Entry<'a> {
         /// corrected like that. Voters skip such an entry, and its proposer proposes the calls again.
         #[serde(default)]
         rewinds: u32,
-        /// The proposer's term, the cutoffs that the entry raises, and the start of its TTLs. Level 28.
+        /// The proposer's term, the cutoffs that the entry raises, and the start of its TTLs.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         header: Option<Header>,
     },
@@ -344,7 +343,7 @@ pub(crate) enum Entry<'a> {
     Rewind(Rewind),
 }
 
-/// The fields that wire level 28 adds to [`Entry::Calls`].
+/// The header of an [`Entry::Calls`]. Entries that were stored below wire level 28 have none.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Header {
     /// The proposing node and its term. If that term is below the node's cutoff, the log ignores the whole entry.

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::model::level::{LEVEL_24, LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_LATE_WRITES, LEVEL_MAX, LEVEL_MIN};
 
 /// An inclusive range of levels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,7 +17,14 @@ pub(crate) struct Levels {
 
 impl Levels {
     /// The levels that this build supports.
-    pub(crate) const BUILD: Self = Self { min: LEVEL_FIRST, max: LEVEL_MAX };
+    pub(crate) const BUILD: Self = Self { min: LEVEL_MIN, max: LEVEL_MAX };
+
+    /// The levels of a simulated node that speaks at most `max`. Below `LEVEL_MIN` it exchanges this build's messages,
+    /// but stores its log, epochs and folds by the rules of `max`.
+    #[cfg(any(test, feature = "cli"))]
+    pub(crate) fn simulated(max: u8) -> Self {
+        Self { min: LEVEL_MIN.min(max), max }
+    }
 
     pub(crate) fn contains(self, level: u8) -> bool {
         (self.min..=self.max).contains(&level)
@@ -49,13 +56,13 @@ impl Default for DeclaredLevels {
 pub(crate) struct ClusterLevel {
     /// The levels that this node speaks.
     supported: Levels,
-    /// The highest level that the cluster is known to have reached.
+    /// The highest level that the cluster is known to have reached, and at least the lowest that this node speaks.
     in_use: u8,
 }
 
 impl ClusterLevel {
     pub(crate) fn new(supported: Levels) -> Self {
-        Self { supported, in_use: LEVEL_FIRST }
+        Self { supported, in_use: supported.min }
     }
 
     pub(crate) fn supported(&self) -> Levels {
@@ -64,13 +71,13 @@ impl ClusterLevel {
 
     /// Returns the level whose messages and log operations may be used.
     pub(crate) fn get(&self) -> u8 {
-        self.in_use.max(self.supported.min)
+        self.in_use
     }
 
-    /// Returns the level to record for a strong epoch or a fold that begins now. Returns `None` below `LEVEL_24`,
-    /// because earlier releases cannot decode that field.
+    /// Returns the level to record for a strong epoch or a fold that begins now. Only a simulated level is too low
+    /// to be recorded.
     pub(crate) fn recorded(&self) -> Option<u8> {
-        Some(self.get()).filter(|level| *level >= LEVEL_24)
+        Some(self.get()).filter(|level| *level >= LEVEL_LATE_WRITES)
     }
 
     /// Returns the levels for this node's roster entry.
@@ -115,5 +122,14 @@ mod tests {
         assert_eq!(level.next([].into_iter()), Some(23));
         assert!(level.raise(22) && !level.raise(21));
         assert_eq!((level.get(), level.next([22].into_iter())), (22, None));
+    }
+
+    /// Otherwise an older release would open a directory whose log it cannot read.
+    #[test]
+    fn a_node_declares_its_lowest_level_in_use_even_if_a_member_speaks_less() {
+        let mut level = ClusterLevel::new(Levels::BUILD);
+        assert!(!level.raise(LEVEL_FIRST));
+        assert_eq!(level.next([LEVEL_FIRST].into_iter()), None);
+        assert_eq!((level.get(), level.declared().in_use), (LEVEL_MIN, LEVEL_MIN));
     }
 }

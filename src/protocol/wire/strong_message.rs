@@ -16,10 +16,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::chunk::Chunk;
-use super::compat::Relayed;
 use super::ledger::{Call, InitialConfig, Ledger, Voter};
 use super::lineage::Lineage;
 use super::orphan::Orphan;
+use super::relayed::Relayed;
 use super::switch::{SwitchOrder, Switched};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::cell::Write;
@@ -368,8 +368,7 @@ pub struct Knows {
     pub(crate) lineage: Lineage,
     /// The sender's id in the voter set, if it has lost that voter's records.
     pub(crate) lost_vote: Option<Voter>,
-    /// Whether the sender has writes that missed a switch, and so sends no data until they can merge. Sent from wire
-    /// level 24.
+    /// Whether the sender has writes that missed a switch, and so sends no data until they can merge.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_late_writes: bool,
 }

@@ -1,5 +1,4 @@
-//! Tickets, which identify forwarded or routed writes, and the log's record of the tickets that it has applied. Both
-//! exist from wire level 24.
+//! Tickets, which identify forwarded or routed writes, and the log's record of the tickets that it has applied.
 //!
 //! A member may send one write through several voters, and a voter that wakes from sleep may propose it days later. So
 //! the log *redeems* a write's ticket when it applies the write, and skips a write whose ticket it cannot redeem. The

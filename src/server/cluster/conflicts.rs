@@ -15,7 +15,6 @@ use crate::protocol::command::change::Told;
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::conflict::{Omitted, Record, Side};
 use crate::protocol::model::database::Database;
-use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::model::stamp::Dot;
 use crate::server::rpc::member::{Command, CommandOutput, PeerError, RecordsQuery, Version};
 
@@ -122,7 +121,7 @@ impl Cluster {
     /// At every member, drops the records of `key`, or all records. Returns the members that have not done so.
     pub(crate) async fn clear_conflicts(&self, key: Option<Key>) -> Vec<(String, PeerError)> {
         let clear = async |peer: Peer| {
-            let result = self.call_for_records(&peer, Command::ClearRecords(key.clone())).await;
+            let result = self.call(peer.id, Command::ClearRecords(key.clone())).await;
             result.err().map(|error| (peer.name, error))
         };
         join_all(self.peers().into_iter().map(clear)).await.into_iter().flatten().collect()
@@ -137,7 +136,7 @@ impl Cluster {
     ) -> Result<u64, PeerError> {
         loop {
             let CommandOutput::Records(page) =
-                self.call_for_records(peer, Command::Records(query.clone())).await?
+                self.call(peer.id, Command::Records(query.clone())).await?
             else {
                 return Err(PeerError::Unreachable);
             };
@@ -156,20 +155,6 @@ impl Cluster {
             if !page.has_more || query.records_max == 0 || query.before.is_none() {
                 return Ok(page.dropped);
             }
-        }
-    }
-
-    /// Sends a command about conflict records, unless the member is below wire level 26, which introduced them.
-    async fn call_for_records(
-        &self,
-        peer: &Peer,
-        command: Command,
-    ) -> Result<CommandOutput, PeerError> {
-        match self.observer().and_then(|node| node.net().link_level(peer.id)) {
-            Some(level) if level < LEVEL_26 => Err(PeerError::Invalid(
-                "it runs an older release, which keeps no records: upgrade it".to_owned(),
-            )),
-            _ => self.call(peer.id, command).await,
         }
     }
 }

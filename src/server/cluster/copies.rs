@@ -3,8 +3,8 @@
 //! Two replicas agree if their visible values come from the same writes. Equal values from different writes do not
 //! agree, since one of those writes has yet to arrive. All missing keys are equal, with or without a tombstone.
 //!
-//! Each replica reports an `Inspection`: the start of the value (its *preview*), the highest stamp and, from wire level
-//! 26, a hash of the whole key (the field `fingerprint`).
+//! Each replica reports an `Inspection`: the start of the value (its *preview*), the highest stamp and a hash of
+//! the whole key (the field `fingerprint`).
 //!
 //! In strong mode a replica may apply the log a moment after the others. So differing copies are polled again for a
 //! while, and a replica that catches up does not count as differing.
@@ -43,8 +43,6 @@ pub(crate) enum Likeness {
     /// In strong mode: the copy still differs, but only because the key keeps changing. It has caught up with the
     /// newest copy of the first poll.
     Trailing,
-    /// The previews are equal but incomplete, and there is no hash of the whole key to compare the rest.
-    Unsure,
     /// The replica did not answer.
     Silent,
 }
@@ -112,21 +110,11 @@ fn mark_trailing(first: &[KeyCopy], mut later: Vec<KeyCopy>) -> Vec<KeyCopy> {
     later
 }
 
-/// Compares two copies by their hashes of the whole key. If either has none, compares their previews and stamps.
+/// Compares two copies by their hashes of the whole key.
 fn compare(one: &Inspection, other: &Inspection) -> Likeness {
-    let same_if = |is_same| if is_same { Likeness::Same } else { Likeness::Differs };
-    match (one.kind.as_str(), one.fingerprint.zip(other.fingerprint)) {
-        (kind, _) if kind != other.kind => Likeness::Differs,
-        ("none", _) => Likeness::Same,
-        (_, Some((one, other))) => same_if(one == other),
-        _ if one.preview != other.preview || highest_stamp(one) != highest_stamp(other) => {
-            Likeness::Differs
-        }
-        // A string comes from one write, so equal stamps mean equal values even if the preview is truncated.
-        ("string", _) => Likeness::Same,
-        (kind, _) if kind == "stream" || one.truncated || other.truncated => Likeness::Unsure,
-        _ => Likeness::Same,
-    }
+    let is_same =
+        one.kind == other.kind && (one.kind == "none" || one.fingerprint == other.fingerprint);
+    if is_same { Likeness::Same } else { Likeness::Differs }
 }
 
 fn highest_stamp(copy: &Inspection) -> Option<Stamp> {
@@ -135,14 +123,14 @@ fn highest_stamp(copy: &Inspection) -> Option<Stamp> {
 
 #[cfg(test)]
 mod tests {
-    use super::Likeness::{Differs, Same, Silent, Trailing, Unsure};
+    use super::Likeness::{Differs, Same, Silent, Trailing};
     use super::*;
     use crate::protocol::model::id::{NodeId, Origin};
     use crate::protocol::model::stamp::{Epoch, Lamport};
     use crate::server::cluster::Presence;
 
     /// Returns an inspection with a truncated preview. With `lamport` 0, the key has no stamp.
-    fn inspection(kind: &str, lamport: u64, fingerprint: Option<u64>) -> Option<Inspection> {
+    fn inspection(kind: &str, lamport: u64, fingerprint: u64) -> Option<Inspection> {
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin: Origin(1) };
         let winner = (lamport > 0).then(|| Version { stamp, writer: "bob".to_owned() });
         let (kind, preview) = (kind.to_owned(), "v".to_owned());
@@ -154,16 +142,12 @@ mod tests {
     #[test]
     fn copies_are_compared_with_the_newest() {
         for (copies, expected) in [
-            ([inspection("hash", 5, Some(1)), inspection("hash", 5, Some(2))], [Same, Differs]),
+            ([inspection("hash", 5, 1), inspection("hash", 5, 2)], [Same, Differs]),
             // The stamps differ, because only one replica still has the tombstone of a field.
-            ([inspection("hash", 5, Some(1)), inspection("hash", 6, Some(1))], [Same, Same]),
-            ([inspection("none", 0, Some(0)), inspection("none", 6, Some(0))], [Same, Same]),
-            ([inspection("none", 0, Some(0)), inspection("string", 6, Some(1))], [Differs, Same]),
-            // Without both fingerprints, equal stamps and truncated previews are conclusive only for a string.
-            ([inspection("hash", 5, None), inspection("hash", 5, Some(1))], [Same, Unsure]),
-            ([inspection("hash", 5, None), inspection("hash", 6, None)], [Differs, Same]),
-            ([inspection("string", 5, None), inspection("string", 5, None)], [Same, Same]),
-            ([None, inspection("hash", 5, None)], [Silent, Same]),
+            ([inspection("hash", 5, 1), inspection("hash", 6, 1)], [Same, Same]),
+            ([inspection("none", 0, 0), inspection("none", 6, 0)], [Same, Same]),
+            ([inspection("none", 0, 0), inspection("string", 6, 1)], [Differs, Same]),
+            ([None, inspection("hash", 5, 1)], [Silent, Same]),
         ] {
             let peer = Peer { id: NodeId(1), name: String::new(), presence: Presence::Up };
             let results = copies.map(|it| (peer.clone(), it.ok_or(PeerError::Unreachable)));
@@ -179,7 +163,7 @@ mod tests {
         let poll = |stamps: [u64; 2]| {
             let copy = |(id, lamport)| {
                 let peer = Peer { id: NodeId(id), name: String::new(), presence: Presence::Up };
-                (peer, Ok(inspection("string", lamport, Some(lamport)).unwrap()))
+                (peer, Ok(inspection("string", lamport, lamport).unwrap()))
             };
             compare_all((0..).zip(stamps).map(copy).collect())
         };
@@ -194,13 +178,5 @@ mod tests {
             let copies = mark_trailing(&poll([5, 3]), poll(later));
             assert!(copies.iter().map(|it| it.likeness).eq(expected), "{copies:?}");
         }
-    }
-
-    /// The encoding is positional, and a peer of 0.6.0 takes exactly 5 fields.
-    #[test]
-    fn an_inspection_without_a_fingerprint_keeps_its_encoding() {
-        let bytes = rmp_serde::to_vec(&inspection("hash", 5, None)).unwrap();
-        assert_eq!(rmp_serde::from_slice::<Vec<serde::de::IgnoredAny>>(&bytes).unwrap().len(), 5);
-        assert_eq!(rmp_serde::from_slice(&bytes).ok(), inspection("hash", 5, None));
     }
 }

@@ -10,7 +10,6 @@ use serde_bytes::ByteBuf;
 
 use super::{Cluster, Peer};
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::shard::narration::recording::Timeline;
 use crate::server::rpc::member::{Command, CommandOutput, Inspection, PeerError, Snapshot};
 use crate::task;
@@ -65,9 +64,9 @@ impl Cluster {
         let links = self.observer().map(|node| node.net().peers()).unwrap_or_default();
         let fetch = async |peer: NodeId| {
             let local = self.local_node(peer).ok();
-            // Timelines exist from wire level 22.
-            if local.is_none() && self.observer()?.net().link_level(peer)? < LEVEL_22 {
-                return None;
+            // A member without a link cannot answer.
+            if local.is_none() {
+                self.observer()?.net().link_level(peer)?;
             }
             let round_trip =
                 links.iter().find(|it| it.id == peer).map_or(Duration::ZERO, |it| it.round_trip);

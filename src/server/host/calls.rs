@@ -1,6 +1,6 @@
 //! Calls between servers: sends the requests of `rpc`, and pairs them with their responses.
 //!
-//! Frames travel on the authenticated QUIC links, on a stream that is reserved for them (`EXCHANGE`), and are not
+//! Frames travel on the authenticated QUIC links, on a stream that is reserved for them (`CALLS_EXCHANGE`), and are not
 //! counted as protocol traffic. A request is delivered at most once. Each call yields the four timestamps of NTP (RFC
 //! 5905, section 8) on the two nodes' monotonic clocks.
 
@@ -17,19 +17,17 @@ use serde::{Deserialize, Serialize};
 use super::Host;
 use crate::lock::Mutex;
 use crate::msgpack;
-use crate::net::{Lane, Sent, URGENT_EXCHANGE};
+use crate::net::{Lane, Sent};
 use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::wire::framing::CALLS_EXCHANGE;
 use crate::server::rpc::member::{Command, CommandResult, PeerError, TimedResult};
 use crate::server::rpc::{Request, Response, Responses, Sampling, Timing, one_way_delay};
 use crate::task;
 
-/// The reserved exchange id that marks the frames of calls. The protocol's exchanges have random ids.
-pub(crate) const EXCHANGE: u64 = URGENT_EXCHANGE - 1;
-
 /// Requests beyond this many in progress are dropped, and their callers time out.
 const SERVING_MAX: usize = 64;
 
-/// A frame of `EXCHANGE`. A response repeats its request's `id` and `sent`, the time of sending on the caller's clock.
+/// A frame of `CALLS_EXCHANGE`. A response repeats its request's `id` and `sent`, the time of sending on the caller's clock.
 /// `callee` is when the request arrived and when the response left, on the callee's clock. `Sampling` is a one-way
 /// message of `replica::convergence`.
 #[derive(Serialize, Deserialize)]
@@ -147,7 +145,7 @@ impl Host {
         response
     }
 
-    /// Handles a frame of `EXCHANGE` without blocking the link's thread. If the frame is a message of convergence
+    /// Handles a frame of `CALLS_EXCHANGE` without blocking the link's thread. If the frame is a message of convergence
     /// sampling, returns it with its shard, and the caller passes it to that shard's replica.
     pub(crate) fn receive_rpc(
         self: &Arc<Self>,
@@ -188,7 +186,7 @@ impl Host {
     /// Returns whether the frame was queued.
     fn send_rpc(&self, peer: NodeId, frame: &Frame) -> bool {
         let bytes = msgpack::encode(frame);
-        let lane = Lane::Exchange { id: EXCHANGE, last: false };
+        let lane = Lane::Exchange { id: CALLS_EXCHANGE, last: false };
         self.net.get().is_some_and(|net| net.send(peer, lane, bytes.into()) == Sent::Queued)
     }
 }

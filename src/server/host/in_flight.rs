@@ -1,6 +1,5 @@
 //! Keeps gossip from sending a large write again while it is still in flight to the same peer. This concerns the large
-//! writes that do not travel as a transfer (`protocol::transfer`): writes of many small cells, and all large writes on
-//! links below wire level 25, which added transfers.
+//! writes that do not travel as a transfer (`protocol::transfer`): writes of many small cells.
 //!
 //! On a slow link such a write takes many gossip rounds to arrive, and each of those rounds finds it missing and would
 //! resend it. So a delta is dropped if its first chunk repeats a write in flight. That is safe, as any message of a

@@ -4,7 +4,7 @@
 //! Votes travel on the urgent stream, which has the highest priority. So do short *routed* messages, those about
 //! placement or routing in a partitioned cluster.
 //!
-//! From wire level 25, a message with large values travels as a *transfer* (`protocol::transfer`). The sender builds
+//! A message with large values travels as a *transfer* (`protocol::transfer`). The sender builds
 //! the message's *outline*, which names its large parts by their hashes, and sends each receiver an offer made from
 //! that. The receiver then fetches the parts that it lacks.
 
@@ -16,7 +16,6 @@ use bytes::Bytes;
 use super::Host;
 use crate::net::{Lane as NetLane, Net, Sent as SendResult, URGENT_EXCHANGE};
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
-use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::shard::cutting::cut;
 use crate::protocol::transfer::{LinkProperties, MessageSplitter};
@@ -49,20 +48,17 @@ impl Host {
 
     /// Registers a new link with `Transfers`.
     pub(in crate::server) fn on_link_up(&self, net: &Net, peer: NodeId, round_trip: Duration) {
-        let level = net.link_level(peer).unwrap_or_default();
         let is_direct = net.is_direct_network_link(peer);
-        self.transfers.link_up(peer, LinkProperties { round_trip, level, is_direct });
+        self.transfers.link_up(peer, LinkProperties { round_trip, is_direct });
     }
 
-    /// Sends the frames that `Transfers` has produced, to the peers whose links support transfers.
+    /// Sends the frames that `Transfers` has produced.
     pub(in crate::server) fn send_packets(&self, packets: Vec<Packet>) {
         let Some(net) = self.net.get() else { return };
         for Packet { to, lane, bytes } in packets {
             let length = bytes.len();
             self.trace(|trace, now| trace.record_sent_frame(now, to, &bytes));
-            if net.link_level(to) >= Some(LEVEL_25)
-                && net.send(to, net_lane_of(lane), bytes) == SendResult::Queued
-            {
+            if net.send(to, net_lane_of(lane), bytes) == SendResult::Queued {
                 self.sent.count("transfer", length);
             }
         }
@@ -82,7 +78,7 @@ impl Host {
         to: NodeId,
         splitter: MessageSplitter<'_>,
     ) -> Option<Bytes> {
-        self.net.get()?.link_level(to).filter(|level| *level >= LEVEL_25)?;
+        self.net.get()?.link_level(to)?;
         Some(self.transfers.offer(self.now(), to, &self.transfers.build_outline(splitter))?.0)
     }
 
@@ -125,7 +121,7 @@ impl Host {
             let (frame, outline) = cached_encoding.get_or_insert_with(|| {
                 let frame = encode_frame(&envelope);
                 // `cut` finds the message's large parts, and returns `None` if it should be sent whole.
-                let splitter = (level >= LEVEL_25).then(|| cut(&envelope, &frame)).flatten();
+                let splitter = cut(&envelope, &frame);
                 let outline =
                     splitter.map(|it| self.transfers.build_outline(it).with_forwarders(forwarders));
                 (frame, outline.zip(protocol_lane))

@@ -1,18 +1,11 @@
-//! Renders a node's copy of a key, and its conflict records, as text for the dashboard and the CLI.
-
-use std::time::Duration;
+//! Renders a node's copy of a keyas text for the dashboard and the CLI.
 
 use crate::protocol::command::operation::{
     Answer, Argument, Hash, Lists, Operation, Part, Sets, Sorted, Text, look,
 };
-use crate::protocol::model::conflict::Record;
-use crate::protocol::model::level::LEVEL_26;
-use crate::server::admin::conflicts;
 use crate::server::host::moment;
 use crate::server::replica::Replica;
-use crate::server::replica::list::Replicas;
-use crate::server::rpc::member::Conflict;
-use crate::server::rpc::member::{Inspection, RecordsPage, RecordsQuery, Version};
+use crate::server::rpc::member::{Inspection, Version};
 
 /// The most bytes of a value or key that are shown.
 const PREVIEW_BYTES_MAX: usize = 1024;
@@ -35,10 +28,8 @@ pub(super) fn describe_key(replica: &Replica, key: &[u8], field: Option<&[u8]>) 
     let winner = provenance.winner.map(|winner| Version::of(shard, winner.stamp));
     let losers = provenance.losers.iter().take(CONFLICTS_MAX);
     let losers = losers.map(|loser| Version::of(shard, loser.stamp)).collect();
-    // `Inspection::fingerprint` is a hash of this one key, the same that `WATCH` uses. Members below wire level 26 do
-    // not know that field.
-    let key_hash =
-        (shard.wire_level() >= LEVEL_26).then(|| shard.reader().version(key, moment.wall).0);
+    // `Inspection::fingerprint` is a hash of this one key, the same that `WATCH` uses.
+    let key_hash = shard.reader().version(key, moment.wall).0;
     drop(guard);
     let (preview, truncated) = answer.map(|it| preview(provenance.kind, it)).unwrap_or_default();
     Inspection {
@@ -49,19 +40,6 @@ pub(super) fn describe_key(replica: &Replica, key: &[u8], field: Option<&[u8]>) 
         losers,
         fingerprint: key_hash,
     }
-}
-
-/// Returns a node's latest conflicts, in the older form that members below wire level 26 ask for.
-pub(super) fn latest_conflicts(replicas: &Replicas) -> Vec<Conflict> {
-    let RecordsPage { records, now, .. } = conflicts::page(replicas, &RecordsQuery::LATEST);
-    let conflict = |Record { key, winner, loser, at, .. }| Conflict {
-        key: truncated_text(&key).0,
-        winner: Version::with_writer_name(winner.stamp, winner.writer),
-        loser: Version::with_writer_name(loser.stamp, loser.writer),
-        seen_at: replicas.home.host.config.name.clone(),
-        age: Duration::from_millis(now.0.saturating_sub(at.0)),
-    };
-    records.into_iter().map(conflict).collect()
 }
 
 /// Returns the operation that reads a preview of a key of this type.

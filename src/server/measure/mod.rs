@@ -7,9 +7,6 @@
 //!
 //! `serve` carries out the commands of the dashboard and FaceTwit. It also executes operations for other members, and
 //! tells them which nodes have a given write, as for `WAIT` and `QUORUMOR.TRACE`.
-//!
-//! Some commands have a richer output from a certain wire level on. Below that level they return the older form, which
-//! all members can decode.
 
 pub(crate) mod clients;
 pub(super) mod faults;
@@ -32,7 +29,6 @@ use super::rpc::member::{
 use crate::net::LinkFault;
 use crate::protocol::command::operation::Operation;
 use crate::protocol::model::id::ShardId;
-use crate::protocol::model::level::{LEVEL_25, LEVEL_28};
 
 /// Carries out a command that a member, possibly this node, has sent. A command about one shard goes to this node's
 /// replica of `shard`, or to its home replica if none is given.
@@ -49,14 +45,10 @@ pub(crate) async fn serve(
         faults::set_link(home, peer, fault).map_err(|error| PeerError::Invalid(error.to_string()))
     };
     Ok(match command {
-        // From wire level 28, the output includes the measured quality of each link.
-        Command::Snapshot if home.lock().shard().wire_level() >= LEVEL_28 => {
-            CommandOutput::MeasuredSnapshot(
-                Box::new(snapshot::capture(admin)),
-                admin.host.transfers.qualities(),
-            )
-        }
-        Command::Snapshot => CommandOutput::Snapshot(Box::new(snapshot::capture(admin))),
+        Command::Snapshot => CommandOutput::MeasuredSnapshot(
+            Box::new(snapshot::capture(admin)),
+            admin.host.transfers.qualities(),
+        ),
         // `report::own_report` describes this node's replicas.
         Command::Replicas(_) => {
             CommandOutput::Replicas(report::own_report(&*admin.requests.router))
@@ -67,7 +59,6 @@ pub(crate) async fn serve(
             &key,
             field.as_ref().map(|it| it.as_slice()),
         )),
-        Command::Conflicts => CommandOutput::Conflicts(inspect::latest_conflicts(&admin.replicas)),
         // These two list and clear the recorded conflicts, for `quorumor conflicts`.
         Command::Records(query) => CommandOutput::Records(conflicts::page(&admin.replicas, &query)),
         Command::ClearRecords(key) => {
@@ -79,14 +70,14 @@ pub(crate) async fn serve(
             let enough = usize::try_from(enough).unwrap_or(usize::MAX);
             CommandOutput::Surveyed(replica.survey(dot, enough, within.min(SURVEY_TIME)).await)
         }
-        // Waits until the replica holds a write. From wire level 25, the output says how long ago it arrived.
+        // Waits until the replica holds a write. The output says how long ago it arrived.
         Command::Hold(dot, within) => {
             let has_write =
                 replica.await_dot(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await;
-            if has_write && replica.lock().shard().wire_level() >= LEVEL_25 {
+            if has_write {
                 CommandOutput::Arrived(replica.arrived_ago(dot))
             } else {
-                CommandOutput::Holds(has_write)
+                CommandOutput::Holds(false)
             }
         }
         Command::Timeline { cursor, notes_max } => {

@@ -18,8 +18,8 @@
 //!
 //! In a phase with an outage, a node that cannot reach the coordinator keeps its lease until the phase's own end.
 //!
-//! The probe keys and the marker are in `Database::PROBES`, which clients never see. Below wire level 26 they are in
-//! database 0.
+//! The probe keys and the marker are in `Database::PROBES`, which clients never see. A marker that was stored
+//! below wire level 26 is in database 0, with its keys.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -34,7 +34,6 @@ use crate::protocol::cluster::switching::last_epoch;
 use crate::protocol::command::operation::{Answer, Argument, Expiry, Keys, Mode, Operation, Text};
 use crate::protocol::model::config::{Durability, Strategy, Tuning};
 use crate::protocol::model::database::Database;
-use crate::protocol::model::level::{LEVEL_22, LEVEL_28};
 use crate::server::admin::members::MemberState;
 use crate::server::admin::mode::{self, SwitchOptions};
 use crate::server::admin::{Admin, ready};
@@ -49,12 +48,6 @@ use crate::server::rpc::{Request, Response};
 use crate::task;
 
 const MARKER_KEY: &[u8] = b"__probe:quorumor-session";
-
-const ABSENT_MEMBERS_ERROR: &str = "switching modes without some members needs wire level 22: finish the \
-    upgrade, or leave out --consistency. Nothing was changed";
-
-const VARIATION_ERROR: &str = "--interval, --fanout, --topology, rumors and majority need wire level 22: \
-    finish the upgrade, or leave them out";
 
 /// How often a session checks whether its lease has ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -146,9 +139,7 @@ impl Probes {
             Command::Received(writes) => {
                 return Ok(Outcome::Received(renew_and_get_phase()?.arrival_times(admin, &writes)));
             }
-            // `Open` is for clusters below wire level 26, which have no hidden database.
-            Command::Open(terms) => self.open(id, Database::DEFAULT, terms).await?,
-            Command::OpenHidden(terms) => self.open(id, Database::PROBES, terms).await?,
+            Command::OpenHidden(terms) => self.open(id, terms).await?,
             Command::Renew => drop(session()?.renew()?),
             Command::KeepMode => session()?.leaves_mode_as_is.store(true, Ordering::SeqCst),
             Command::Switch => {
@@ -167,9 +158,6 @@ impl Probes {
             }
             Command::Prepare(plan) => {
                 let _running = session()?.renew()?;
-                if plan.variation.is_some() && home.lock().shard().wire_level() < LEVEL_22 {
-                    return Err(Refusal::Failed(VARIATION_ERROR.to_owned()));
-                }
                 let (spreading, variation) = (plan.spreading, plan.variation.clone());
                 self.replace_phase(Some(Arc::new(Phase::new(session()?.keys(), plan)?)));
                 let trace = true;
@@ -195,18 +183,13 @@ impl Probes {
                 clients::check_none(admin, id).await.map_err(Refusal::Failed)?
             }
             Command::Close => session()?.close(),
-            Command::Record(time) => {
-                session()?.renew()?;
-                home.recorder.start(admin.host.now(), time);
-            }
             Command::Trace(time) => {
                 session()?.renew()?;
                 admin.host.start_trace(time);
             }
             Command::Notes => {
                 session()?.renew()?;
-                let recorded = || home.recorder.finish(admin.host.now());
-                return Ok(Outcome::Notes(admin.host.finish_trace().or_else(recorded)));
+                return Ok(Outcome::Notes(admin.host.finish_trace()));
             }
             Command::Stop => renew_and_get_phase()?.cancel(),
             // The latencies of the phase's reads.
@@ -245,16 +228,7 @@ impl Probes {
     }
 
     /// Opens a session and writes its marker. Fails while another session or a link test is running.
-    async fn open(
-        self: &Arc<Self>,
-        id: u64,
-        database: Database,
-        terms: SessionTerms,
-    ) -> Result<(), Refusal> {
-        let level = self.admin.replicas.home.lock().shard().wire_level();
-        if !terms.absent.is_empty() && level < LEVEL_22 {
-            return Err(Refusal::Failed(ABSENT_MEMBERS_ERROR.to_owned()));
-        }
+    async fn open(self: &Arc<Self>, id: u64, terms: SessionTerms) -> Result<(), Refusal> {
         // This only checks that no link test has reserved the node: a reservation of zero time reserves nothing.
         self.reservation.reserve(id, Duration::ZERO)?;
         // An earlier session may have ended here and still wait to clean up, because it might be running elsewhere. The
@@ -264,7 +238,7 @@ impl Probes {
             session.close();
             task::sleep(3 * RETRY_INTERVAL).await;
         }
-        let session = self.start_lease(id, database, terms)?;
+        let session = self.start_lease(id, Database::PROBES, terms)?;
         let _running = session.renew()?;
         session.write_marker(&self.admin).await.map_err(Refusal::Failed)
     }
@@ -378,10 +352,9 @@ impl Session {
         if last_active_at.elapsed() < LEASE {
             return false;
         }
-        // `Command::Check` needs wire level 28.
-        let peers = links::levels(&admin.host).into_iter().filter(|(_, level)| *level >= LEVEL_28);
+        let peers = admin.host.net().peer_ids().into_iter();
         let checks =
-            Vec::from_iter(peers.map(|(peer, _)| (peer, Request::Probe(self.id, Command::Check))));
+            Vec::from_iter(peers.map(|peer| (peer, Request::Probe(self.id, Command::Check))));
         let responses = admin.host.call_all(checks).await.each;
         let runs_at_a_peer =
             responses.iter().any(|it| matches!(it, Some((Response::Probe(Ok(_)), _))));

@@ -2,30 +2,25 @@
 //! snapshots in the data directory.
 
 use crate::protocol::lifecycle::stability::Reason;
-use crate::protocol::model::level::{LEVEL_24, LEVEL_25};
 use crate::server::admin::{Admin, holding};
 use crate::server::host::wall;
 use crate::server::replica::list::Replicas;
 use crate::server::replica::{Replica, advice};
-use crate::server::rpc::member::{NOT_ARRIVED, ReplicaSnapshot, Snapshot};
+use crate::server::rpc::member::{ReplicaSnapshot, Snapshot};
 
 /// Returns the state of this node.
 pub(super) fn capture(admin: &Admin) -> Snapshot {
     let replicas = &admin.replicas;
     let (home, host) = (&replicas.home, &replicas.home.host);
     let sent = host.net().peers().into_iter().map(|it| (it.id, it.sent.bytes)).collect();
-    let (faults, level) = (host.net().faults(), home.lock().shard().wire_level());
-    let mut convergence = replicas.sampler.recent(host.now(), replicas.data());
-    // `NOT_ARRIVED` is the convergence time of a write that was refused or has not arrived. Members below wire level 25
-    // do not know that special value.
-    convergence.retain(|time| *time != NOT_ARRIVED || level >= LEVEL_25);
+    let faults = host.net().faults();
+    let convergence = replicas.sampler.recent(host.now(), replicas.data());
     let data =
         if host.layout.is_some() { sum_data_replicas(replicas) } else { capture_replica(home) };
     let (uptime, writes_refused) = (host.uptime(), home.growth_refusal());
     // `data.waits` names the members that a switch or the start of strong mode waits for. Without those, report any
-    // other reason why requests wait. Do that only from wire level 24, because older dashboards attribute every wait to
-    // strong mode.
-    let other_wait = holding::of(admin).into_iter().next().filter(|_| level >= LEVEL_24);
+    // other reason why requests wait.
+    let other_wait = holding::of(admin).into_iter().next();
     let waits = data.waits.or(other_wait.map(|it| it.reason.to_string()));
     Snapshot { uptime, writes_refused, waits, sent, faults, convergence, ..data }
 }

@@ -1,7 +1,5 @@
 //! Opens the links, and dispatches their events and frames to the node's parts.
-//!
-//! A frame arrives on a *lane* of its link: as a datagram, or on a stream. Two reserved stream ids have their own
-//! handlers: one for calls between servers, and one for eviction's reports of recently read keys.
+//! A frame arrives on a *lane* of its link: as a datagram, or on a stream. `protocol::wire::framing` lists what it can be.
 
 use std::sync::Arc;
 
@@ -11,14 +9,14 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::transfer::{Actions, Kind, is_frame as is_transfer_frame};
 use crate::protocol::wire::boundary::Input;
 use crate::protocol::wire::codec;
+use crate::protocol::wire::framing::{CALLS_EXCHANGE, READS_EXCHANGE};
 use crate::protocol::wire::message::{Envelope, Message};
 use crate::server::admin::Admin;
 use crate::server::admin::backup::transfer;
 use crate::server::admin::partitioned::survey;
 use crate::server::config::setup::net_config;
-use crate::server::host::{Host, addresses, calls, detect, offload, wall};
+use crate::server::host::{Host, addresses, detect, offload, wall};
 use crate::server::measure;
-use crate::server::replica::reads;
 use crate::server::rpc::{Request, Response};
 use crate::task;
 
@@ -94,7 +92,7 @@ impl Parts {
             NetEvent::Frame { peer, lane: Lane::Datagram, bytes } => {
                 host.detector.on_datagram(net, host.now(), peer, &bytes);
             }
-            NetEvent::Frame { peer, lane: Lane::Exchange { id: calls::EXCHANGE, .. }, bytes } => {
+            NetEvent::Frame { peer, lane: Lane::Exchange { id: CALLS_EXCHANGE, .. }, bytes } => {
                 // The host handles calls and responses itself. It returns only the messages with which replicas measure
                 // how long their writes take to arrive (`replica::convergence`).
                 if let Some((shard, message)) = host.receive_rpc(peer, &bytes)
@@ -103,7 +101,7 @@ impl Parts {
                     replica.receive_sampling(peer, message);
                 }
             }
-            NetEvent::Frame { peer, lane: Lane::Exchange { id: reads::EXCHANGE, .. }, bytes } => {
+            NetEvent::Frame { peer, lane: Lane::Exchange { id: READS_EXCHANGE, .. }, bytes } => {
                 self.evictor.receive(peer, &bytes);
             }
             NetEvent::Frame { peer, bytes, .. } if is_transfer_frame(&bytes) => {
@@ -193,9 +191,6 @@ impl Parts {
                 Response::Recovery(survey::serve(&*admin.requests.router, request).await)
             }
             Request::Listeners(request) => Response::Listeners(self.redis.serve(request).await),
-            Request::Changes(request) => {
-                Response::Changes(self.feed_leases.serve_0_5(admin, request))
-            }
             Request::Feed(id, request) => {
                 Response::Feed(self.feed_leases.serve(admin, id, request))
             }

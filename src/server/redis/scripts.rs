@@ -1,4 +1,4 @@
-//! The script cache, which the nodes of a cluster share from wire level 22.
+//! The script cache, which the nodes of a cluster share.
 //!
 //! A node *announces* `SCRIPT LOAD` and `SCRIPT FLUSH` to all linked peers. A node that was away misses such
 //! announcements, so it *looks up* a script at its peers when a client names one that it lacks.
@@ -20,7 +20,6 @@ use async_std::future::timeout;
 
 use crate::lock::Mutex;
 use crate::protocol::command::script::Script;
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::server::host::wall;
 use crate::server::replica::Replica;
@@ -195,7 +194,7 @@ impl Scripts {
 
     /// Whether a peer may have a script that this node lacks, so that a lookup is worthwhile.
     pub(crate) fn may_find_at_peers(&self) -> bool {
-        self.is_starting() || !self.home.host.net().peers_with_level_at_least(LEVEL_22).is_empty()
+        self.is_starting() || !self.home.host.net().peer_ids().is_empty()
     }
 
     /// Sends a load or a flush to all linked peers, and waits for them for at most [`PEER_TIME`].
@@ -253,7 +252,7 @@ impl Scripts {
 
     /// Sends a request to each peer. The channel yields once for each response that has been merged.
     fn send_to_peers(self: &Arc<Self>, request: &Message) -> channel::Receiver<()> {
-        let peers = self.home.host.net().peers_with_level_at_least(LEVEL_22);
+        let peers = self.home.host.net().peer_ids();
         let (done, responses) = channel::bounded(peers.len().max(1));
         for peer in peers {
             let (scripts, done) = (Arc::clone(self), done.clone());

@@ -39,7 +39,6 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::roster::State;
 use crate::protocol::model::estimate::ACK_DELAY_MAX;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
@@ -287,7 +286,6 @@ impl Replica {
     pub(in crate::server) fn receive_sampling(&self, peer: NodeId, message: Sampling) {
         let now = self.host.now();
         match message {
-            // The response below wire level 25, which does not say when the write arrived.
             Sampling::Held { id, waited } => self.record_response(id, peer, waited, Duration::ZERO),
             Sampling::Arrived { id, waited, ago } => self.record_response(id, peer, waited, ago),
             Sampling::Watch { id, dot } => {
@@ -381,11 +379,9 @@ impl Replica {
                 requested_at: now,
             });
         }
-        // Below wire level 25, a response does not say how long ago the write arrived, so the requests cannot wait.
-        let delay = if shard.wire_level() >= LEVEL_25 { REQUEST_DELAY } else { Duration::ZERO };
         let (this, peers) = (self.this.clone(), Vec::from_iter(shard.peers()));
         net::spawn_portable(async move {
-            Alarm::new(Instant::now() + delay).await;
+            Alarm::new(Instant::now() + REQUEST_DELAY).await;
             if let Some(replica) = this.upgrade() {
                 replica.send_arrival_requests(id, dot, &peers);
             }
@@ -420,14 +416,12 @@ impl Replica {
                 (self.host.now().since(requested_at), self.arrived_ago(dot));
             if peer == self.host.id {
                 self.record_response(id, peer, waited, arrived_ago);
-            } else if shard.wire_level() >= LEVEL_25 {
+            } else {
                 self.host.send_sampling(
                     peer,
                     self.id,
                     Sampling::Arrived { id, waited, ago: arrived_ago },
                 );
-            } else {
-                self.host.send_sampling(peer, self.id, Sampling::Held { id, waited });
             }
         }
     }

@@ -81,7 +81,7 @@ impl Replica {
             // A node that `quorumor dev` shows as stopped still runs, and only its packets are dropped. Its timeline
             // must not show those messages as sent.
             let sends = if self.host.net().is_offline() { &[][..] } else { &output.send };
-            recording.record_output(now, shard, &output.events, sends);
+            recording.record_output(now, shard, sends);
         });
         self.host
             .tracer

@@ -249,9 +249,8 @@ impl Replica {
         self.recorder.read(self.host.now(), guard.shard(), cursor, notes_max)
     }
 
-    /// Adds a note to the recording and to the node's trace, if they exist.
+    /// Adds a note to the node's trace, if it has one.
     pub(crate) fn record(&self, now: Time, note: impl Fn() -> Note) {
-        self.recorder.record(now, |recording| recording.record(now, &note));
         self.host.tracer.record(|| now, |trace, now| trace.record(now, note));
     }
 

@@ -13,16 +13,13 @@ use serde::{Deserialize, Serialize};
 use super::list::Replicas;
 use crate::lock::Mutex;
 use crate::msgpack;
-use crate::net::{Lane, Sent, URGENT_EXCHANGE};
+use crate::net::{Lane, Sent};
 use crate::protocol::lifecycle::budget::LEASE_MILLISECONDS;
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::model::time::Time;
+use crate::protocol::wire::framing::READS_EXCHANGE;
 use crate::server::host::Host;
-
-/// The reserved exchange id that marks the frames of these messages.
-pub(crate) const EXCHANGE: u64 = URGENT_EXCHANGE - 2;
 
 /// How often a subscription is renewed, and how long it lasts without that.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +34,7 @@ const SHARD_BYTES_MIN: usize = 1 << 10;
 /// this percentage of its limit when it first subscribes, it delays eviction until the peers' first reports are due.
 const AWAIT_REPORTS_ABOVE_PERCENT: usize = 50;
 
-/// The messages of this exchange. They need a link of wire level 22.
+/// The messages of this exchange.
 #[derive(Debug, Serialize, Deserialize)]
 enum Message {
     /// Subscribes to the reads of these shards, listed in ascending order. If it is lost, the next renewal replaces it.
@@ -111,7 +108,7 @@ impl ReadReports {
         let mut subscriptions = self.subscriptions.lock();
         let (budget, now) = (host.memory.budget(), host.now());
         if budget.policy.is_lru() {
-            let peers = host.net().peers_with_level_at_least(LEVEL_22);
+            let peers = host.net().peer_ids();
             let has_many_keys = budget.exceeds_percent(AWAIT_REPORTS_ABOVE_PERCENT);
             if subscriptions.renew(now, &peers, &shards, has_many_keys) {
                 let message = Message::Subscribe(shards.clone());
@@ -167,7 +164,7 @@ impl ReadReports {
 
 fn send(host: &Host, peer: NodeId, message: &Message) {
     let frame = msgpack::encode(message);
-    let (bytes, lane) = (frame.len(), Lane::Exchange { id: EXCHANGE, last: false });
+    let (bytes, lane) = (frame.len(), Lane::Exchange { id: READS_EXCHANGE, last: false });
     if host.net().send(peer, lane, frame.into()) == Sent::Queued {
         host.sent.count("reads", bytes);
     }

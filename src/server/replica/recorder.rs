@@ -1,4 +1,4 @@
-//! Keeps a replica's `Recording` while a dashboard polls it, or `compare` has asked for one.
+//! Keeps a replica's `Recording` while a dashboard polls it.
 //!
 //! At other times each hook costs one atomic load, and no memory is held.
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::lock::Mutex;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
-use crate::protocol::shard::narration::recording::{HISTORY, Recording, Timeline};
+use crate::protocol::shard::narration::recording::{Recording, Timeline};
 
 /// How long recording continues after a viewer's last request: enough to change tabs.
 const VIEWING_TIME: Duration = Duration::from_secs(15);
@@ -21,16 +21,6 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Records for at least `time` from now, up to the length of a recording's history.
-    pub(crate) fn start(&self, now: Time, time: Duration) {
-        self.keep_until(now, now + time.min(HISTORY), |_| ());
-    }
-
-    /// Ends the recording, and returns its notes for a picture. A viewer's next request begins a new one.
-    pub(crate) fn finish(&self, now: Time) -> Option<Timeline> {
-        self.current.lock().take().map(|(recording, _)| recording.finish(now))
-    }
-
     /// Starts or prolongs the recording, and returns the latest notes after `cursor`.
     pub(super) fn read(
         &self,
@@ -39,7 +29,13 @@ impl Recorder {
         cursor: Option<u64>,
         notes_max: usize,
     ) -> Timeline {
-        self.keep_until(now, now + VIEWING_TIME, |it| it.read(now, shard, cursor, notes_max))
+        let mut current = self.current.lock();
+        // The first cursor is random, so that a cursor of an earlier recording does not fit this one.
+        let (recording, ends_at) =
+            current.get_or_insert_with(|| (Recording::new(now, fastrand::u64(..1 << 50)), now));
+        *ends_at = now + VIEWING_TIME;
+        self.is_on.store(true, Ordering::Relaxed);
+        recording.read(now, shard, cursor, notes_max)
     }
 
     /// Calls `write` if there is a recording. Ends the recording instead if its time is up.
@@ -55,21 +51,13 @@ impl Recorder {
             None => self.is_on.store(false, Ordering::Relaxed),
         }
     }
-
-    fn keep_until<T>(&self, now: Time, until: Time, read: impl FnOnce(&mut Recording) -> T) -> T {
-        let mut current = self.current.lock();
-        // The first cursor is random, so that a cursor of an earlier recording does not fit this one.
-        let (recording, ends_at) =
-            current.get_or_insert_with(|| (Recording::new(now, fastrand::u64(..1 << 50)), now));
-        *ends_at = until.max(*ends_at);
-        self.is_on.store(true, Ordering::Relaxed);
-        read(recording)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::model::config::Config;
+    use crate::protocol::model::id::{NodeId, Origin};
 
     fn is_recording(recorder: &Recorder, seconds: u64) -> bool {
         let mut is_called = false;
@@ -78,15 +66,14 @@ mod tests {
     }
 
     #[test]
-    fn a_recording_is_freed_when_its_time_is_up_or_it_is_finished() {
-        let recorder = Recorder::default();
+    fn a_recording_is_freed_when_its_time_is_up() {
+        let (recorder, shard) =
+            (Recorder::default(), Shard::new(Config::new(NodeId(1), Origin(1), 0)));
         assert!(!is_recording(&recorder, 0));
-        recorder.start(Time::START, Duration::MAX);
-        recorder.start(Time::START, Duration::from_secs(1));
-        assert!(is_recording(&recorder, 59) && !is_recording(&recorder, 60));
+        for seconds in [0, 5] {
+            recorder.read(Time::START + Duration::from_secs(seconds), &shard, None, 1);
+        }
+        assert!(is_recording(&recorder, 19) && !is_recording(&recorder, 20));
         assert!(recorder.current.lock().is_none());
-
-        recorder.start(Time::START, Duration::from_secs(1));
-        assert!(recorder.finish(Time::START).is_some() && !is_recording(&recorder, 0));
     }
 }

@@ -106,11 +106,6 @@ impl Requests {
         outcomes
     }
 
-    /// Returns the cluster's wire level, which every link supports. Takes no lock.
-    pub(crate) fn wire_level(&self) -> u8 {
-        self.home.host.net().levels().min
-    }
-
     #[inline]
     pub(crate) fn conditional_writes(&self) -> ConditionalWrites {
         if self.decides_locally.load(Ordering::Relaxed) {

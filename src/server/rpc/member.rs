@@ -55,16 +55,9 @@ pub(crate) enum Command {
     Execute(ByteBuf),
     /// Asks for the member's own copy of a key, or of one field of it, with its winning and losing versions.
     Inspect(ByteBuf, Option<ByteBuf>),
-    /// Asks for the recent conflicts, in the form that was used below wire level 26.
-    Conflicts,
     /// Makes the member ask its peers whether they have the write `dot`. It answers once `enough` replicas have it, or
     /// after the time `within`.
-    Survey {
-        dot: Dot,
-        /// A 64-bit node of 0.7.0 or older sends `u64::MAX` to mean all replicas, so this cannot be a `usize`.
-        enough: u64,
-        within: Duration,
-    },
+    Survey { dot: Dot, enough: u64, within: Duration },
     /// Makes the member wait, for at most this long, until it has the write with this dot. It answers `Holds` or
     /// `Arrived`.
     Hold(Dot, Duration),
@@ -75,32 +68,32 @@ pub(crate) enum Command {
     /// Removes all of the member's emulated link faults, and returns them.
     Heal,
     /// Requests up to `notes_max` entries of the timeline, the dashboard's record of a replica's messages. A replica
-    /// records only for a while after each such request. From wire level 22.
+    /// records only for a while after each such request.
     Timeline { cursor: Option<u64>, notes_max: usize },
-    /// Requests a page of conflict records. From wire level 26, in place of `Conflicts`.
+    /// Requests a page of conflict records.
     Records(RecordsQuery),
-    /// Drops the conflict records of one key, or all records. From wire level 26.
+    /// Drops the conflict records of one key, or all records.
     ClearRecords(Option<Key>),
 }
 
 /// The result of a [`Command`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum CommandOutput {
+    /// Sent only by a node of 0.11.0 that has not learned the wire level yet.
     Snapshot(Box<Snapshot>),
     Replicas(NodeReport),
     Executed(Outcome),
     Inspected(Inspection),
-    Conflicts(Vec<Conflict>),
     Surveyed(Vec<Holder>),
-    /// Whether the write of a `Hold` arrived in time.
+    /// The write of a `Hold` has not arrived in time, or with `true`, it has arrived at such a node.
     Holds(bool),
     Faults(Vec<(NodeId, LinkFault)>),
     Timeline(Timeline),
-    /// From wire level 25, in place of `Holds(true)`: how long ago the write arrived.
+    /// How long ago the write of a `Hold` arrived.
     Arrived(Duration),
     Records(RecordsPage),
     Cleared,
-    /// From wire level 28, in place of `Snapshot`: the same, with the measured quality of the link to each peer.
+    /// A snapshot with the measured quality of the link to each peer.
     MeasuredSnapshot(Box<Snapshot>, BTreeMap<NodeId, Quality>),
 }
 
@@ -173,10 +166,10 @@ pub struct Inspection {
     pub winner: Option<Version>,
     /// Versions that lost a conflict at this member, the latest first.
     pub losers: Vec<Version>,
-    /// A hash of the writes that make up this whole key and its TTL, not the replica's fingerprint. It is sent from
-    /// wire level 26, because older peers refuse the field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) fingerprint: Option<u64>,
+    /// A hash of the writes that make up this whole key and its TTL, not the replica's fingerprint. A node of
+    /// 0.11.0 sends none until it has learned the wire level.
+    #[serde(default)]
+    pub(crate) fingerprint: u64,
 }
 
 /// One version of a key. It is displayed as `Lamport 5 at bob`.
@@ -219,17 +212,6 @@ pub(crate) struct RecordsPage {
     pub(crate) now: WallTime,
 }
 
-/// Two concurrent writes of a key, as reported below wire level 26. Later levels use a `Record`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Conflict {
-    pub(crate) key: String,
-    pub(crate) winner: Version,
-    pub(crate) loser: Version,
-    /// The name of the member that noticed the conflict (not a time).
-    pub(crate) seen_at: String,
-    pub(crate) age: Duration,
-}
-
 /// What the dashboard needs to know about a member.
 ///
 /// In a partitioned cluster the vector, summary, mode and voters belong to each shard, not to the member, so see
@@ -252,7 +234,7 @@ pub(crate) struct Snapshot {
     pub(crate) voters: Vec<NodeId>,
     pub(crate) has_quorum: bool,
     /// Text for the user. While a switch or the start of strong mode waits for members, it names them and gives the
-    /// remedy. Otherwise, from wire level 24, it says why clients' requests are being delayed, if they are.
+    /// remedy. Otherwise it says why clients' requests are being delayed, if they are.
     pub(crate) waits: Option<String>,
     /// Members that are down and keep deleted or expired keys from being collected.
     pub(crate) blockers: Vec<NodeId>,
@@ -263,8 +245,8 @@ pub(crate) struct Snapshot {
     /// The linked peers, with the UDP bytes sent to each.
     pub(crate) sent: Vec<(NodeId, u64)>,
     pub(crate) faults: Vec<(NodeId, LinkFault)>,
-    /// For each write that this member has sampled in the last minute, how long it took to reach the peers. From wire
-    /// level 25, the list may include [`NOT_ARRIVED`].
+    /// For each write that this member has sampled in the last minute, how long it took to reach the peers. The
+    /// list may include [`NOT_ARRIVED`].
     pub(crate) convergence: Vec<Duration>,
     /// The data replicas of a partitioned node. Omitted if empty, because older peers refuse the field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

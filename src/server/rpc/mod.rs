@@ -2,7 +2,6 @@
 //!
 //! `host::calls` carries them. `node::dispatch` passes each request to the module that serves it.
 
-pub(crate) mod changes;
 pub(crate) mod member;
 pub(crate) mod probe;
 pub(crate) mod recovery;
@@ -37,11 +36,9 @@ pub(crate) enum Request {
     Recovery(recovery::Request),
     /// A query about the callee's Redis listeners.
     Listeners(redis::Request),
-    /// An exchange between the script caches. From wire level 22.
+    /// An exchange between the script caches.
     Scripts(scripts::Message),
-    /// A key watch's poll, in the format of release 0.5.0. From wire level 24.
-    Changes(changes::Request),
-    /// A key watch's request to the feed with this id. From wire level 25.
+    /// A key watch's request to the feed with this id.
     Feed(u64, watch::Request),
 }
 
@@ -54,7 +51,6 @@ pub(crate) enum Response {
     Recovery(recovery::Response),
     Listeners(redis::Response),
     Scripts(scripts::Message),
-    Changes(changes::Response),
     /// `None` if there is no such feed.
     Feed(Option<watch::Piece>),
 }
@@ -84,9 +80,9 @@ pub(crate) enum Sampling {
     /// Asks for a response once the receiver holds `dot` and all earlier writes of its origin. This is unrelated to key
     /// watches.
     Watch { id: u64, dot: Dot },
-    /// The response. `waited` is the time between the arrival of the `Watch` and this response.
+    /// The response of a node of 0.11.0 that has not learned the wire level yet.
     Held { id: u64, waited: Duration },
-    /// The response from wire level 25, which also says how long `ago` the write arrived.
+    /// The response, which says how long `ago` the write arrived. `waited` is the time since the `Watch` arrived.
     Arrived { id: u64, waited: Duration, ago: Duration },
 }
 
@@ -106,7 +102,7 @@ impl Request {
             Self::Probe(_, command) => command.time_limit(),
             Self::Transfer(_, request) => request.time_limit(),
             Self::Listeners(request) => request.time_limit(),
-            Self::Changes(_) | Self::Feed(..) => watch::PEER_TIMEOUT,
+            Self::Feed(..) => watch::PEER_TIMEOUT,
             Self::Scripts(_) => scripts::PEER_TIME,
             Self::Recovery(request) => request.time_limit(),
             Self::Cluster(command) | Self::Shard(_, command) => command.time_limit(),

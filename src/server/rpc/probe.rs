@@ -75,8 +75,6 @@ pub(crate) const VALUE_HEAD_BYTES: usize = 32;
 pub(crate) enum Command {
     /// Returns [`Outcome::Described`]; needs no session.
     Describe,
-    /// Opens the session, with its keys in database 0.
-    Open(SessionTerms),
     /// Only renews the lease.
     Renew,
     /// Switches the cluster away from its original mode, which [`SessionTerms::restore`] records. It leaves strong
@@ -94,10 +92,9 @@ pub(crate) enum Command {
     Collect,
     /// Ends the lease, so that the node cleans up. Refused with [`Refusal::NoSession`] once the node has finished that.
     Close,
-    /// Asks for the cluster's wire level; needs no session. A node below wire level 26 may not know this command. The
-    /// commands from `OpenHidden` to `Syncs` need level 26.
+    /// Asks for the cluster's wire level; needs no session.
     Level,
-    /// Like [`Command::Open`], with the keys in a database that clients cannot see.
+    /// Opens the session, with its keys in a database that clients cannot see.
     OpenHidden(SessionTerms),
     /// Asks for the writes that the node has issued in the phase, and those that it saw lose a conflict.
     Writes,
@@ -105,7 +102,7 @@ pub(crate) enum Command {
     Received(Vec<ProbeWrite>),
     /// Asks for the statistics of the journal's syncs; needs no session.
     Syncs,
-    /// Asks for the latencies of the phase's reads. This and the following commands need wire level 28.
+    /// Asks for the latencies of the phase's reads.
     Waits,
     /// Asks for the wire level of each of the node's links. This, `Ping`, `Fetch` and `Reserve` need no session.
     Levels,
@@ -119,13 +116,11 @@ pub(crate) enum Command {
     /// Reserves the node for a link test, so that no other test or comparison runs at the same time. The reservation
     /// lasts for the given time, at most a [`LEASE`]. Zero releases it, and the same test then cannot renew it.
     Reserve(Duration),
-    /// Records the home replica's timeline for this long. This and the following commands need wire level 29.
-    Record(Duration),
-    /// Ends that recording, and returns [`Outcome::Notes`].
+    /// Ends the node's trace, and returns [`Outcome::Notes`].
     Notes,
     /// Drops the phase's operations that have not been issued yet.
     Stop,
-    /// Like `Record`, with a `Trace` of the whole node. This and the following commands need wire level 30.
+    /// Records a `Trace` of the whole node for this long.
     Trace(Duration),
     /// Returns [`Outcome::Capacity`]; needs no session.
     Capacity,
@@ -241,7 +236,7 @@ impl Command {
         match self {
             // A switch takes up to a minute, after a check for clients.
             Self::Switch => Duration::from_secs(80),
-            Self::Open(_) | Self::OpenHidden(_) | Self::Collect | Self::Notes => 2 * LEASE,
+            Self::OpenHidden(_) | Self::Collect | Self::Notes => 2 * LEASE,
             Self::Ping { peers, count, pause } => {
                 pause
                     .saturating_mul(u32::from(*count))
@@ -264,7 +259,7 @@ pub(crate) struct SessionTerms {
     pub(crate) keys: usize,
     /// The original mode and its epoch, if the session switches the mode. The end of the session restores this mode.
     pub(crate) restore: Option<(Mode, u32)>,
-    /// The members that a switch to strong mode leaves out if they are still down. Needs wire level 22.
+    /// The members that a switch to strong mode leaves out if they are still down.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) absent: Vec<NodeId>,
 }
@@ -279,7 +274,7 @@ pub(crate) struct Plan {
     pub(crate) value_bytes: usize,
     /// The reads and writes, in order of time.
     pub(crate) steps: Vec<Step>,
-    /// Further overrides. Needs wire level 22.
+    /// Further overrides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) variation: Option<Variation>,
 }
@@ -304,7 +299,7 @@ pub(crate) struct Step {
     /// The key's number.
     pub(crate) key: usize,
     pub(crate) is_read: bool,
-    /// Whether a read may be answered from the replica's own data, which may be stale. Needs wire level 28.
+    /// Whether a read may be answered from the replica's own data, which may be stale.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_local: bool,
 }
@@ -369,8 +364,7 @@ pub(crate) struct Description {
     pub(crate) clock: Clock,
     /// The active members, up or down, with their names.
     pub(crate) members: Vec<(NodeId, String)>,
-    /// `None` for an unpartitioned cluster in which all nodes gossip with each other. At wire level 21, only such a
-    /// cluster can be measured.
+    /// `None` for an unpartitioned cluster in which all nodes gossip with each other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) structure: Option<Structure>,
 }

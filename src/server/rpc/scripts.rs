@@ -1,4 +1,4 @@
-//! The messages that the nodes' Lua script caches exchange, from wire level 22.
+//! The messages that the nodes' Lua script caches exchange.
 //!
 //! A node announces each `SCRIPT LOAD` and `SCRIPT FLUSH` to its peers, and asks them for a script that it lacks. Every
 //! message carries the time of the sender's last flush, and scripts cached before that are dropped. So a node that

@@ -137,11 +137,6 @@ impl Query {
         self.detail == Detail::Mirror
     }
 
-    /// Whether a node that runs 0.5.0 can serve this query. That release has no mirrors, and watches only database 0.
-    pub(crate) fn is_supported_by_0_5(&self) -> bool {
-        !self.is_mirror() && self.database == Database::DEFAULT
-    }
-
     /// Returns a stored key without its database prefix, if the key matches the query.
     pub(crate) fn matching_name<'a>(&self, stored_key: &'a [u8]) -> Option<&'a [u8]> {
         let (database, name) = Database::split(stored_key);
@@ -163,17 +158,6 @@ impl Event {
                 }
                 _ => 0,
             }
-    }
-
-    pub(crate) fn into_change(self) -> Option<KeyChange> {
-        if let Self::Change { change, .. } = self { Some(change) } else { None }
-    }
-}
-
-impl From<KeyChange> for Event {
-    /// Converts a change from 0.5.0, which does not say whether the key remains.
-    fn from(change: KeyChange) -> Self {
-        Self::Change { change, remains: false }
     }
 }
 

@@ -81,10 +81,6 @@ impl Feed {
         }
     }
 
-    pub(super) fn shards(&self) -> &[ShardId] {
-        &self.queue.shards
-    }
-
     /// Waits for events or a new status.
     pub(super) async fn next(&mut self) -> Batch {
         loop {
@@ -126,8 +122,11 @@ impl Feed {
     fn check_replicas(&mut self) -> Option<Status> {
         self.checked_at = Instant::now();
         let Admin { host, requests, .. } = &*self.admin;
-        let replicas =
-            self.shards().iter().map(|shard| requests.router.serving_replica(*shard).ok_or(shard));
+        let replicas = self
+            .queue
+            .shards
+            .iter()
+            .map(|shard| requests.router.serving_replica(*shard).ok_or(shard));
         let replicas = match replicas.collect::<Result<Vec<_>, _>>() {
             Ok(replicas) => replicas,
             Err(shard) => return Some(Status::Ended(format!("shard {shard} is moving"))),

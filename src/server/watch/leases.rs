@@ -9,10 +9,7 @@ use super::feed::Feed;
 use crate::lock::Mutex;
 use crate::protocol::model::id::ShardId;
 use crate::server::admin::Admin;
-use crate::server::rpc::changes::{self, Cursor};
-use crate::server::rpc::watch::{
-    Detail, Event, PEER_TIMEOUT, Piece, PieceSplitter, Query, Request, Status,
-};
+use crate::server::rpc::watch::{PEER_TIMEOUT, Piece, PieceSplitter, Query, Request};
 use crate::task;
 
 /// A feed ends after this time without a request.
@@ -48,37 +45,6 @@ impl Leases {
             }
             outbox.take_piece()
         })
-    }
-
-    /// Answers a peer that runs release 0.5.0. Such a peer names its shards in every request, and its cursor carries
-    /// the feed's id as `recording`. If that feed is gone or has other shards, a new one is opened, and the response
-    /// reports a gap.
-    pub(crate) fn serve_0_5(
-        &self,
-        admin: &Arc<Admin>,
-        request: changes::Request,
-    ) -> changes::Response {
-        let changes::Request { prefix, mut shards, cursor } = request;
-        shards.retain(|shard| admin.requests.router.serving_replica(*shard).is_some());
-        let has_same_shards =
-            |id: &u64| self.renew(*id, |it| it.feed.shards() == shards) == Some(true);
-        let reusable_id = cursor.map(|it| it.recording).filter(has_same_shards);
-        let id = reusable_id.unwrap_or_else(|| fastrand::u64(..));
-        if reusable_id.is_none() {
-            self.open(admin, id, Query::new(&prefix, Detail::Changes), shards.clone());
-        }
-        let batch = self.renew(id, |it| it.feed.take_batch());
-        let is_feed_replaced = cursor.is_some() && reusable_id.is_none();
-        let has_gap = is_feed_replaced
-            || batch.as_ref().is_none_or(|it| it.has_lost_changes() || it.status != Status::Live);
-        let changes =
-            batch.into_iter().flat_map(|it| it.events).filter_map(Event::into_change).collect();
-        changes::Response {
-            shards,
-            changes,
-            cursor: Cursor { recording: id, resyncs: 0, next: 0 },
-            has_gap,
-        }
     }
 
     /// Renews a lease and calls `use_lease` on it. Returns `None` if there is no such lease.

@@ -24,10 +24,10 @@ use crate::protocol::command::flush::AT_ONCE_MAX;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::config::Durability;
 use crate::protocol::model::database::Database;
+use crate::protocol::model::level::LEVEL_MIN;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::wire::record::Append;
 use crate::sim::plan::Act;
-use crate::sim::setup::LEVEL_PREVIOUS;
 use crate::sim::story::Story;
 use crate::sim::trial::Verdict;
 
@@ -85,7 +85,7 @@ pub(crate) fn run(
     let mut conditions =
         Conditions { seed, laptop_count, layout, scenario, ..Conditions::default() };
     if seed % 16 == 9 {
-        conditions.level = LEVEL_PREVIOUS;
+        conditions.level = LEVEL_MIN;
     }
     let has_default_settings = seed % 2 == 1;
     if !has_default_settings {

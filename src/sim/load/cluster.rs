@@ -78,6 +78,8 @@ pub struct Conditions {
     pub seed: u64,
     /// `--wire-level`.
     pub level: u8,
+    /// Whether the receivers of a large value may exchange its stripes. Otherwise each gets a whole copy.
+    pub uses_stripes: bool,
     /// `--interval`.
     pub interval: Duration,
     /// Whether writes are pushed at once. Otherwise only rounds spread them.
@@ -129,6 +131,7 @@ impl Conditions {
             seed: 1,
             name: "load",
             level: LEVEL_MAX,
+            uses_stripes: true,
             interval: Settings::default().interval,
             is_eager: true,
             profile,
@@ -139,8 +142,18 @@ impl Conditions {
 impl Cluster {
     /// Starts the nodes; [`Cluster::form`] comes next.
     pub fn new(conditions: Conditions) -> Self {
-        let Conditions { nodes, voters, layout, seed, name, level, interval, is_eager, profile } =
-            conditions;
+        let Conditions {
+            nodes,
+            voters,
+            layout,
+            seed,
+            name,
+            level,
+            uses_stripes,
+            interval,
+            is_eager,
+            profile,
+        } = conditions;
         // A partitioned cluster also has the control shard.
         let shards = 1 + layout.map_or(0, Layout::shards);
         let (meter, mut trace) = (Meter::new(&profile, nodes, shards), Trace::default());
@@ -163,6 +176,7 @@ impl Cluster {
         let setup = Setup {
             layout,
             level,
+            uses_stripes,
             has_startup: true,
             sync_time_max: SYNC_TIME_MAX,
             ..Setup::plain(&plan)

@@ -20,7 +20,6 @@ use super::cluster::{Cluster, Conditions, SMALL_BYTES};
 use super::links::Links;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::Mode;
-use crate::protocol::model::level::LEVEL_26;
 use crate::sim::check::Fault;
 use crate::sim::rig::FAILURE_DETECTION_DELAY;
 use crate::sim::setup::recent_level;
@@ -80,9 +79,6 @@ struct Script {
     node_count: usize,
     mode: Mode,
     picture_bytes: usize,
-    /// Whether the run may include `outage_in_stream`. Below wire level 26 it may not: a voter that returns from the
-    /// outage skips log slots, and at those levels it loses the replies to its clients' requests in the skipped slots.
-    allows_stream_outage: bool,
     /// Whether the run ends with `fail_forwarder`.
     fails_forwarder: bool,
     /// Whether a random node's links get extra delay in each episode.
@@ -121,7 +117,6 @@ impl Scenario {
             node_count: nodes,
             mode: if rng.u8(..4) == 0 { Mode::Eventual } else { Mode::Strong },
             picture_bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
-            allows_stream_outage: level >= LEVEL_26,
             fails_forwarder: seed % 2 == 1,
             varies_delays: seed % 5 == 4,
             rng,
@@ -169,7 +164,7 @@ impl Script {
             self.cluster.await_replies()?;
             self.cluster.settle()?;
         }
-        if self.allows_stream_outage && self.rng.u8(..3) == 0 {
+        if self.rng.u8(..3) == 0 {
             self.outage_in_stream()?;
             self.cluster.settle()?;
         }

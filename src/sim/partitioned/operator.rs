@@ -105,9 +105,7 @@ fn switch(world: &mut World, node: usize, order: &SwitchOrder) {
         && switching::unreachable(&overview, &reports, order).is_empty()
         && switching::stuck_shards(&overview, &reports, order.to).is_empty();
     if is_possible || !world.plan().seed.is_multiple_of(2) {
-        world.with_host(node, |host| {
-            host.edit(|table| _ = switching::begin(table, order, overview.level))
-        });
+        world.with_host(node, |host| host.edit(|table| _ = switching::begin(table, order)));
     }
 }
 

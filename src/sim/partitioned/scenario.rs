@@ -11,7 +11,7 @@ use super::trial;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::config::Durability;
-use crate::protocol::model::level::LEVEL_22;
+use crate::protocol::model::level::LEVEL_LATE_WRITES;
 use crate::protocol::profile::Link;
 use crate::sim::defect::Defect;
 use crate::sim::plan::Act;
@@ -173,7 +173,7 @@ impl Scenario {
         if defect == Defect::DiscardsOrphans {
             // The bug shows only if there are orphans. At this old wire level, late writes are not merged through the
             // log, and become orphans instead.
-            script.setup.level = LEVEL_22;
+            script.setup.level = LEVEL_LATE_WRITES - 1;
         }
         trial::run(&script, None)
     }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Sent, World, index_of};
-use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::cutting::cut;
 use crate::protocol::shard::narration::trace::Trace;
@@ -82,16 +81,13 @@ impl World {
         }
     }
 
-    /// Returns a message's outline, or `None` if the message is sent whole: it has no large parts (no `splitter`), or
-    /// the nodes speak a wire level below 25, which has no transfers.
+    /// Returns a message's outline, or `None` if the message is sent whole, because it has no large parts (no `splitter`).
     fn transfer_outline(
         &self,
         node: usize,
         splitter: Option<MessageSplitter<'_>>,
     ) -> Option<Outline> {
-        let host = self.host(node)?;
-        let splitter = splitter.filter(|_| self.setup.level >= LEVEL_25)?;
-        Some(host.transfers.build_outline(splitter))
+        Some(self.host(node)?.transfers.build_outline(splitter?))
     }
 
     /// Returns the frame that offers a message to `to`. Returns `None` if the sender knows of no connection to that

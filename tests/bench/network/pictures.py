@@ -110,8 +110,11 @@ def strong(ours: Ours, options: argparse.Namespace) -> None:
 def together(ours: Ours, options: argparse.Namespace) -> None:
     print("| All peers write at once | T | Copies | Without stripes, T | Copies |\n|---|---|---|---|---|")
     for mode in ("eventual", "strong"):
-        pair = (measure(ours(mode, 5, flags), options.runs, lambda it: it.hosts) for flags in ("", "--wire-level 26"))
-        print(f"| 5 peers, {mode} | {' | '.join(map(cells, pair))} |", flush=True)
+        stores = [ours(mode, 5)]
+        if options.whole_copies:
+            stores.append(Quorumor(mode, 7400, HOSTS[:5], "--wire-level 26", os.path.abspath(options.whole_copies)))
+        results = (measure(store, options.runs, lambda it: it.hosts) for store in stores)
+        print(f"| 5 peers, {mode} | {' | '.join(map(cells, results))} |", flush=True)
 
 
 def beside_fault(store: Store, name: str) -> float:
@@ -139,6 +142,7 @@ def main() -> None:
     parts = {part.__name__: part for part in (peers, strong, together, faults)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--program", default="quorumor", help="the build to measure")
+    parser.add_argument("--whole-copies", help="the path of release 0.11.0, which the part `together` runs without stripes")
     parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
     parser.add_argument("--runs", type=int, default=3, help="values per cluster")
     parser.add_argument("--chart", type=Path, help="an SVG file for the part `peers`")

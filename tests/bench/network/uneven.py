@@ -2,7 +2,7 @@
 """The choices that depend on the network, on a LAN of cables and Wi-Fi: the primary, stripes, and the source of a full sync.
 
 Needs root, iproute2, nftables, and for the part `primary`, `etcd` on the PATH. Prints Markdown tables of medians.
-Whole copies are `--wire-level 26`.
+Whole copies need `--whole-copies`, because this build cannot turn stripes off.
 """
 
 import argparse
@@ -89,7 +89,6 @@ def row(*cells: str) -> None:
 
 
 def stripes(builds: Builds, delays: Delays) -> None:
-    builds = builds | {"Whole copies": partial(builds["This build"], flags="--wire-level 26")}
     head("1 MB to all, s: pictures 3 to 7 (1, 2)", *builds)
     for network in NETWORKS:
         cells = []
@@ -187,6 +186,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--program", default="quorumor", help="the build to measure")
     parser.add_argument("--released", help="the previous release, to run beside it")
+    parser.add_argument("--whole-copies", help="release 0.11.0, which the part `stripes` runs without stripes")
     parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
     options = parser.parse_args()
     programs = {"This build": options.program} | ({"Previous release": options.released} if options.released else {})
@@ -195,7 +195,10 @@ def main() -> None:
         bypass(host)
     delays = Delays(HOSTS[:6])
     for name in options.parts:
-        parts[name]({label: build_of(program) for label, program in programs.items()}, delays)
+        builds = {label: build_of(program) for label, program in programs.items()}
+        if name == "stripes" and options.whole_copies:
+            builds["Whole copies"] = partial(build_of(options.whole_copies), flags="--wire-level 26")
+        parts[name](builds, delays)
         print()
 
 

@@ -140,18 +140,6 @@ fn a_node_that_takes_over_data_keeps_its_limit(setup: Setup) {
     }
 }
 
-#[test]
-fn no_reads_are_sent_at_wire_level_21() {
-    let setup = Setup { is_partitioned: false, is_strong: false };
-    let fleet = setup.start(2, &[LRU[0], LRU[1], "--wire-level=21"]);
-    assert_eq!(write(&fleet.nodes[0], "cold", 0..1_000, ""), 0);
-    eventually("keys at the peer", || {
-        (read(&fleet.nodes[1], "cold", 900..1_000) > 0).then_some(())
-    });
-    fleet.nodes.iter().for_each(|node| await_within(node, LIMIT));
-    assert_eq!(fleet.nodes.iter().map(reported_bytes).sum::<u64>(), 0);
-}
-
 /// Writes small keys for each reader, which that reader then begins to read.
 fn write_hot_keys(fleet: &Fleet, readers: &[&NodeProcess]) {
     for (at, reader) in readers.iter().enumerate() {

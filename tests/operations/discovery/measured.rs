@@ -179,7 +179,7 @@ fn a_link_test_names_what_it_cannot_measure_and_fails() {
             drop_arriving(world, name, "ip saddr 10.77.0.2");
         }
         limit(world, name, 20);
-        world.start(name, "secret", if name == "ada" { &["--wire-level=27"] } else { &[] });
+        world.start(name, "secret", &[]);
     });
     world.stop("eve");
     world.meet(&NAMES[..4]);
@@ -190,17 +190,9 @@ fn a_link_test_names_what_it_cannot_measure_and_fails() {
     assert_eq!(done.status.code(), Some(1), "{said}{}", done.stderr);
     assert!(done.stderr.contains("ours.toml is unchanged"), "{}", done.stderr);
     assert_eq!(fs::read_to_string(path).unwrap(), good_profile);
-    for gap in [
-        "ada is linked at an older",
-        "eve is unreachable",
-        "bob and cyd are linked only through a relay",
-    ] {
+    for gap in ["eve is unreachable", "bob and cyd are linked only through a relay"] {
         assert!(said.contains(gap), "{said}");
     }
-    let older = finish(world.quorumor("ada").args(["link", "test"]));
-    assert!(older.stderr.contains("ada runs at an older wire level"), "{}", older.stderr);
-    let large = report(&mut compare(&world, "dan", "7402 --runs 1 --writes 2 --values 20kb"));
-    assert!(large["notes"].to_string().contains("travels only once"), "{}", large["notes"]);
 }
 
 #[test]

@@ -212,20 +212,6 @@ fn a_node_of_another_platform_takes_part() {
     for layout in [&[], PARTITIONED] {
         await_runner(&runner);
         mixed_cluster(&guest, layout);
-
-        // At the level of 0.2.0, scripts call the C library.
-        await_runner(&runner);
-        let trial = Trial::form(
-            &guest,
-            &[layout, &["--consistency=strong"]].concat(),
-            &["--wire-level=21"],
-        );
-        trial.await_ready("strong");
-        for machine in MACHINES {
-            let refusal =
-                trial.redis(machine, &["EVAL", "return redis.call('incr', KEYS[1])", "1", "n"]);
-            assert!(refusal.contains("may compute different results"), "{refusal}");
-        }
     }
 }
 

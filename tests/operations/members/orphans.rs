@@ -15,8 +15,8 @@ use crate::common::fleet::{
 };
 use crate::common::{NodeProcess, eventually, succeed};
 
-/// The first level with `--apply`.
-const OLD_LEVEL: &str = "--wire-level=22";
+/// A level whose strong epochs merge no late writes.
+const OLD_LEVEL: &str = "--simulated-wire-level=22";
 
 /// The orphans that [`ALONE`] leaves.
 const ALL: u64 = 35;
@@ -225,12 +225,4 @@ fn without_a_quorum_the_orphans_stay() {
     assert_eq!(failed.status.code(), Some(1), "{}", failed.stderr);
     assert!(failed.stderr.contains("3 orphans not applied"), "{}", failed.stderr);
     assert_eq!(run(&fleet.nodes[2], &["orphans"]).matches("not applied").count(), 3);
-}
-
-#[test]
-fn a_cluster_at_the_previous_wire_level_refuses() {
-    let node = NodeProcess::start_with("held", &[], &["--wire-level=21"]);
-    let refused = command(&node, &["orphans", "--apply"]);
-    assert_eq!(refused.status.code(), Some(7), "{}", refused.stderr);
-    assert!(refused.stderr.contains("needs wire level 22"), "{}", refused.stderr);
 }

@@ -175,21 +175,11 @@ fn probes_are_timed_by_their_dots_and_leave_no_traces(setup: Setup) {
 }
 
 #[test]
-fn a_cluster_that_is_not_upgraded_is_measured_by_stamps() {
-    let fleet = Fleet::start(2, &["--wire-level", "25"]);
-    await_links(&fleet.nodes);
-    let done = compare(&fleet.nodes[0]);
-    assert!(assert_measured(&done, 2).contains("below wire level 26"));
-    assert!(done.stdout.contains(r#""reached_by": "stamp""#), "{}", done.stdout);
-    assert!(
-        fleet
-            .nodes
-            .iter()
-            .all(|it| it.status()["conflicts"] == 0 && it.status()["conflict_records"] == 0)
-    );
-    eventually("the probes to be gone", || {
-        (fleet.nodes[0].ask(&["DBSIZE"]) == Reply::Integer(0)).then_some(())
-    });
+fn a_cluster_that_is_not_upgraded_is_refused() {
+    let node = NodeProcess::start_with("old", &[], &["--simulated-wire-level=29"]);
+    let refused = compare(&node);
+    assert_eq!(refused.status.code(), Some(7), "{}", refused.stderr);
+    assert!(refused.stderr.contains("needs wire level 30"), "{}", refused.stderr);
 }
 
 #[test]

@@ -104,8 +104,10 @@ fn lost_shards_start_empty_only_on_request() {
 /// level 24 its writes are set aside.
 #[test]
 fn orphans_of_all_replicas_are_listed_and_dismissed() {
-    let mut fleet =
-        Fleet::start(3, &["--shards=3", "--replicas=3", "--durability=always", "--wire-level=23"]);
+    let mut fleet = Fleet::start(
+        3,
+        &["--shards=3", "--replicas=3", "--durability=always", "--simulated-wire-level=23"],
+    );
     fleet.await_rest();
     fleet.nodes[..2].iter_mut().for_each(NodeProcess::kill);
     load(&fleet.nodes[2], 0..31);

@@ -7,6 +7,7 @@ mod absences;
 mod conflicts;
 mod cutoffs;
 mod released;
+mod stopped;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -22,8 +23,8 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// The highest levels of the previous release and of this build.
 const OLD_LEVEL: u8 = 30;
 const NEW_LEVEL: u8 = 31;
-const OLD: (u8, u8) = (21, OLD_LEVEL);
-const NEW: (u8, u8) = (21, NEW_LEVEL);
+const OLD: (u8, u8) = (OLD_LEVEL, OLD_LEVEL);
+const NEW: (u8, u8) = (OLD_LEVEL, NEW_LEVEL);
 
 async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + DEADLINE;
@@ -238,7 +239,8 @@ fn a_held_level_allows_a_rollback_and_a_risen_one_does_not() {
             let error = cluster.start(0, options).await.unwrap_err().to_string();
             assert!(error.contains("already uses a higher one"), "{error}");
         }
-        let error = cluster.start(0, Release(NEW, Some(20))).await.unwrap_err().to_string();
+        let error =
+            cluster.start(0, Release(NEW, Some(OLD_LEVEL - 1))).await.unwrap_err().to_string();
         assert!(error.contains("no longer speaks it"), "{error}");
         cluster.start(0, Release((NEW_LEVEL, NEW_LEVEL + 1), None)).await.unwrap();
         cluster.settle().await;

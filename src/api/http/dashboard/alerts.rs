@@ -147,8 +147,7 @@ pub(super) fn diagnosis(node: &Node) -> Option<Alert> {
 }
 
 /// Returns the alert for orphans, if any member has some. `roster_counts` has the other members' orphan counts from the
-/// roster, and this node's own count. Roster entries carry a count only from wire level 23, so the snapshots are
-/// checked too.
+/// roster, and this node's own count. The snapshots may be more recent, so they are checked too.
 pub(super) fn orphans(
     members: &[ObservedMember],
     roster_counts: Vec<MemberOrphans>,

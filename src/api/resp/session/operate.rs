@@ -18,7 +18,6 @@ use crate::protocol::command::parse::{Call, CommandError};
 use crate::protocol::command::script::Script;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::database::Database;
-use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::order::{self, Access, ExecutionSite, Path};
 use crate::server::admin::diagnosis;
 use crate::server::requests::Client;
@@ -94,9 +93,6 @@ impl Session {
     /// Returns the connection's settings that accompany each task.
     #[inline]
     pub(super) fn task_context(&self, batch: &Batch<'_>) -> Context {
-        // `quorumor import` and `restore --as-new` may write the same key at two nodes. From wire level 26 their tasks
-        // are marked `is_copy`, which makes them choose cells that merge into one value in that case.
-        let is_copy = self.is_importing && batch.requests.wire_level() >= LEVEL_26;
         Context {
             database: self.handle.database(),
             // In eventual mode, an import or restore checks the conditions of its writes against this replica's own
@@ -104,8 +100,8 @@ impl Session {
             decides_locally: self.is_importing
                 || batch.requests.conditional_writes() == ConditionalWrites::Local,
             is_resp3: self.protocol() == Protocol::Resp3,
-            level: is_copy.then_some(LEVEL_26),
-            is_copy,
+            // An import or restore may write the same key at two nodes, and must choose cells that then merge.
+            is_copy: self.is_importing,
             ..Context::default()
         }
     }

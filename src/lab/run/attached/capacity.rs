@@ -6,7 +6,6 @@ use super::session::{ByPeer, Session};
 use super::{AttachError, MemberRpc};
 use crate::lab::format::bytes;
 use crate::lab::plan::config::CompareConfig;
-use crate::protocol::model::level::LEVEL_30;
 use crate::server::rpc::probe::{Capacity, Command, Outcome};
 
 /// What a probe key takes besides its value, with its name and its tombstone.
@@ -15,17 +14,15 @@ const KEY_BYTES: usize = 250;
 /// On a disk, strong mode keeps a value in the store and in two records of the log.
 const STRONG_COPIES: usize = 3;
 
-/// What each peer can take. Empty below wire level 30.
+/// What each peer can take.
 pub(super) struct Capacities(ByPeer<Capacity>);
 
 impl Capacities {
     pub(super) async fn read<R: MemberRpc>(session: &Session<'_, R>) -> Result<Self, AttachError> {
         let mut all = ByPeer::new();
-        if session.wire_level >= LEVEL_30 {
-            for (peer, (outcome, _)) in session.request_all(|_| Command::Capacity).await? {
-                if let Outcome::Capacity(capacity) = outcome {
-                    all.insert(peer, capacity);
-                }
+        for (peer, (outcome, _)) in session.request_all(|_| Command::Capacity).await? {
+            if let Outcome::Capacity(capacity) = outcome {
+                all.insert(peer, capacity);
             }
         }
         Ok(Self(all))

@@ -23,7 +23,7 @@ const SYNCS_PER_STRONG_WRITE: f64 = 4.0;
 /// With `--durability always`, the default, an eventual write waits for the running sync and for its own.
 const SYNCS_PER_EVENTUAL_WRITE: f64 = 2.0;
 
-/// The number and total time of each live peer's syncs. Empty below wire level 26, which added the command for them.
+/// The number and total time of each live peer's syncs.
 #[derive(Default)]
 pub(super) struct Disks(ByPeer<Syncs>);
 
@@ -31,12 +31,9 @@ impl Disks {
     /// Reads each node's totals since its start.
     pub(super) async fn read<R: MemberRpc>(session: &Session<'_, R>) -> Result<Self, AttachError> {
         let mut all = Self::default();
-        // The command for syncs came with the same wire level as the reporting of dots.
-        if session.reports_dots() {
-            for (peer, (outcome, _)) in session.request_all(|_| Command::Syncs).await? {
-                if let Outcome::Syncs(syncs) = outcome {
-                    all.0.insert(peer, syncs);
-                }
+        for (peer, (outcome, _)) in session.request_all(|_| Command::Syncs).await? {
+            if let Outcome::Syncs(syncs) = outcome {
+                all.0.insert(peer, syncs);
             }
         }
         Ok(all)

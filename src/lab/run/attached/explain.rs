@@ -1,5 +1,4 @@
-//! Gathers the evidence for an attached run's `Explanation`, as far as the nodes' wire level allows: pings from level 28,
-//! the dashboard's recording at level 29, and a trace from level 30.
+//! Gathers the evidence for an attached run's `Explanation`: pings, and a trace of each node.
 
 use std::time::Duration;
 
@@ -12,7 +11,6 @@ use crate::lab::results::explanation::{
     Evidence, Explanation, FollowingRead, PeerNotes, RoundTrips,
 };
 use crate::lab::run::explain::{Pings, trace_time};
-use crate::protocol::model::level::{LEVEL_28, LEVEL_29, LEVEL_30};
 use crate::protocol::shard::narration::trace::NOTES_MAX;
 use crate::server::rpc::probe::{Command, Outcome, Step, VALUE_HEAD_BYTES};
 
@@ -21,20 +19,16 @@ impl<R: MemberRpc> Runner<'_, R> {
     pub(super) async fn begin_observing(&self) -> Result<RoundTrips, AttachError> {
         let (session, ids, live) = (self.session, self.session.ids(), self.session.live_peers());
         let mut round_trips = RoundTrips::new();
-        if session.wire_level >= LEVEL_28 {
-            let ping = |peer| {
-                let Pings { peers, count, pause } = Pings::of(peer, &live);
-                Command::Ping { peers: peers.iter().map(|it| ids[*it]).collect(), count, pause }
-            };
-            for (peer, (outcome, _)) in session.request_all(ping).await? {
-                if let Outcome::Echoes(echoes) = outcome {
-                    round_trips.extend(Pings::of(peer, &live).round_trips(peer, echoes));
-                }
+        let ping = |peer| {
+            let Pings { peers, count, pause } = Pings::of(peer, &live);
+            Command::Ping { peers: peers.iter().map(|it| ids[*it]).collect(), count, pause }
+        };
+        for (peer, (outcome, _)) in session.request_all(ping).await? {
+            if let Outcome::Echoes(echoes) = outcome {
+                round_trips.extend(Pings::of(peer, &live).round_trips(peer, echoes));
             }
         }
-        if let Some(command) = self.command_for_notes() {
-            session.request_all(|_| command.clone()).await?;
-        }
+        session.request_all(|_| Command::Trace(trace_time(self.point))).await?;
         Ok(round_trips)
     }
 
@@ -47,10 +41,7 @@ impl<R: MemberRpc> Runner<'_, R> {
     ) -> Result<Vec<PeerNotes>, AttachError> {
         let (live, ids, names) =
             (self.session.live_peers(), self.session.ids(), self.session.names());
-        let mut outcomes = ByPeer::new();
-        if self.command_for_notes().is_some() {
-            outcomes = self.request_in_batches(&live, NOTES_MAX, |_| Command::Notes).await?;
-        }
+        let mut outcomes = self.request_in_batches(&live, NOTES_MAX, |_| Command::Notes).await?;
         let notes = live.into_iter().filter_map(|peer| {
             let timeline = match outcomes.remove(&peer) {
                 Some(Outcome::Notes(timeline)) => timeline,
@@ -72,7 +63,7 @@ impl<R: MemberRpc> Runner<'_, R> {
     ) -> Result<Option<Explanation>, AttachError> {
         let Some(mut explanation) = Explanation::of(&evidence) else { return Ok(None) };
         let pairs = explanation.plan_pairs(&evidence);
-        if pairs.is_empty() || self.session.wire_level < LEVEL_30 {
+        if pairs.is_empty() {
             return Ok(Some(explanation));
         }
         let mut steps = Vec::from_iter(pairs.iter().enumerate().flat_map(|(write, pair)| {
@@ -95,13 +86,5 @@ impl<R: MemberRpc> Runner<'_, R> {
         }));
         explanation.add_reads(&evidence, &reads);
         Ok(Some(explanation))
-    }
-
-    fn command_for_notes(&self) -> Option<Command> {
-        match self.session.wire_level {
-            LEVEL_30.. => Some(Command::Trace(trace_time(self.point))),
-            LEVEL_29 if self.layout.is_none() => Some(Command::Record(trace_time(self.point))),
-            _ => None,
-        }
     }
 }

@@ -38,7 +38,6 @@ use crate::lab::results::staleness::Read;
 use crate::lab::results::statistics::Samples;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::id::ShardId;
-use crate::protocol::model::level::{LEVEL_28, LEVEL_29, LEVEL_30};
 use crate::protocol::model::stamp::Stamp;
 use crate::server::rpc::member::Snapshot;
 use crate::server::rpc::probe::{
@@ -84,7 +83,6 @@ pub(super) struct Phase {
     /// The same moment on the coordinator's clock.
     pub(super) start: Duration,
     pub(super) records: ByPeer<Records>,
-    /// Empty below wire level 30.
     pub(super) reads: ByPeer<Vec<AnsweredRead>>,
     outage: Observations,
     arrivals: DotArrivals,
@@ -93,8 +91,7 @@ pub(super) struct Phase {
     clock_error: Duration,
 }
 
-/// The dots of a phase's writes, and when they reached each peer. Empty for a phase that only measures reads, and below wire level
-/// 26, where nodes do not report dots.
+/// The dots of a phase's writes, and when they reached each peer. Empty for a phase that only measures reads.
 #[derive(Default)]
 struct DotArrivals {
     write_dots: Vec<ProbeWrite>,
@@ -132,11 +129,8 @@ impl<R: MemberRpc> Runner<'_, R> {
             None => None,
         };
 
-        // A write has reached a peer when the peer has its dot. If the nodes are too old to report dots, it has reached
-        // the peer when the key has its stamp or a later one there.
-        let reached_by =
-            if self.session.reports_dots() { ReachedBy::Dot } else { ReachedBy::Stamp };
-        let recorder = Recorder::with_reached_by(reached_by, node_names.len(), &plan);
+        // A write has reached a peer when the peer has its dot.
+        let recorder = Recorder::with_reached_by(ReachedBy::Dot, node_names.len(), &plan);
         let (mut final_states, first_deliveries) =
             self.feed_recorder(&load, plan.len(), node_names.len(), &recorder);
         let sharded_result =
@@ -206,9 +200,6 @@ impl<R: MemberRpc> Runner<'_, R> {
             sharded_result,
         };
         let mut run = Run::new(&point, run, &recorder, observed);
-        // Before wire level 28, a node writes the same value again and again. `equal_values` makes the report warn of
-        // that.
-        run.detail.equal_values = self.session.wire_level < LEVEL_28;
         if read_at.is_some() {
             self.record_read_latencies(&read_phase_steps, read_phase.costs, &mut run).await?;
         }
@@ -467,9 +458,8 @@ impl<R: MemberRpc> Runner<'_, R> {
             offsets.values().map(|offset| offset.error()).max().unwrap_or_default();
         let start = session.coordinator_time() + START_MARGIN + 2 * longest_one_way;
         let (ids, has_outage) = (session.ids(), self.point.has_attached_outage());
-        let observes_outage = has_outage && session.wire_level >= LEVEL_30;
         let command = |peer| match offsets[&peer].to_peer(start) {
-            start if observes_outage => {
+            start if has_outage => {
                 Command::StartOutage(start, outage::terms(self.point, peer, &control.cut_off, &ids))
             }
             start => Command::Start(start),
@@ -484,7 +474,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         let mut traffic = self.await_convergence(deadline).await?;
         let mut arrivals = DotArrivals::default();
         let has_reads = steps.iter().any(|(_, step)| step.is_read);
-        if session.reports_dots() && (has_outage || !has_reads) {
+        if has_outage || !has_reads {
             arrivals = self.await_dots(deadline).await?;
             // Read the traffic counters again, to include what was sent until the last dot arrived.
             traffic = self.await_convergence(deadline).await?;
@@ -495,8 +485,8 @@ impl<R: MemberRpc> Runner<'_, R> {
         let records = self.collect_records(steps.len()).await?;
         let mut phase =
             Phase { started_at: Some(started_at), start, records, arrivals, ..Phase::default() };
-        let mut commands = Vec::from_iter(observes_outage.then_some(Command::Outage));
-        commands.extend((has_reads && session.wire_level >= LEVEL_30).then_some(Command::Reads));
+        let mut commands = Vec::from_iter(has_outage.then_some(Command::Outage));
+        commands.extend(has_reads.then_some(Command::Reads));
         for command in commands {
             let peers = session.live_peers();
             for (peer, outcome) in
@@ -524,12 +514,11 @@ impl<R: MemberRpc> Runner<'_, R> {
         loop {
             let ending = *control.ending.lock();
             let end = match ending {
-                // Older nodes cannot stop a phase.
-                Ending::Now if self.session.wire_level >= LEVEL_29 => {
+                Ending::Now => {
                     return self.session.request_all(|_| Command::Stop).await.map(drop);
                 }
                 Ending::NotBefore(at) => end.max(at),
-                _ => end,
+                Ending::AsPlanned => end,
             };
             if Instant::now() >= end {
                 return Ok(());

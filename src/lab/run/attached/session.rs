@@ -17,7 +17,7 @@ use super::{AttachError, MemberRpc};
 use crate::lab::results::note::{Note, NoteKind};
 use crate::lock::Mutex;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_26;
+use crate::protocol::model::level::LEVEL_MIN;
 use crate::server::rpc::member::Snapshot;
 use crate::server::rpc::probe::{
     Command, Description, LEASE, Outcome, Refusal, key_name, key_prefix,
@@ -60,19 +60,16 @@ pub(super) struct Session<'a, R> {
     absent: Vec<(NodeId, String)>,
     /// The peers that have dropped out, each with a sentence that says why.
     dropped_out: Mutex<ByPeer<String>>,
-    /// The cluster's wire level, or 0 if the coordinator is too old to report it.
-    pub(super) wire_level: u8,
     /// The coordinator's clock at its last response.
     coordinator_time: Mutex<Duration>,
 }
 
 impl<'a, R: MemberRpc> Session<'a, R> {
-    /// Finds the members that respond, and the cluster's wire level. Changes nothing in the cluster.
+    /// Finds the members that respond. Changes nothing in the cluster.
     pub(super) async fn discover(rpc: &'a R, coordinator: NodeId) -> Result<Self, AttachError> {
         let (id, peers) = (fastrand::u64(..), vec![(coordinator, "the attached node".to_owned())]);
         let (absent, dropped_out, coordinator_time) = Default::default();
-        let mut session =
-            Self { rpc, id, peers, absent, dropped_out, wire_level: 0, coordinator_time };
+        let mut session = Self { rpc, id, peers, absent, dropped_out, coordinator_time };
         // At first the coordinator is the only peer. Its description lists all members.
         let members = session.await_ready().await?.into_values().flat_map(|it| it.members);
         session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
@@ -84,9 +81,10 @@ impl<'a, R: MemberRpc> Session<'a, R> {
         let silent = std::mem::take(&mut *session.dropped_out.lock());
         session.absent = silent.keys().rev().map(|peer| session.peers.remove(*peer)).collect();
         session.absent.reverse();
-        // A coordinator from before wire level 26 does not know this command, and the level then stays 0.
-        if let Ok(Some(Outcome::Level(level))) = session.ask(Command::Level).await {
-            session.wire_level = level;
+        if !matches!(session.ask(Command::Level).await?, Some(Outcome::Level(LEVEL_MIN..))) {
+            return Err(AttachError::Refused(format!(
+                "measuring needs wire level {LEVEL_MIN}: upgrade the cluster"
+            )));
         }
         Ok(session)
     }
@@ -127,12 +125,6 @@ impl<'a, R: MemberRpc> Session<'a, R> {
         }))
     }
 
-    /// Whether the nodes are recent enough to report when each write's dot arrives. The same wire level lets them hide
-    /// the measurement's keys from clients, and report their disk syncs.
-    pub(super) fn reports_dots(&self) -> bool {
-        self.wire_level >= LEVEL_26
-    }
-
     /// Returns a snapshot of the state of each of these peers that answers.
     pub(super) async fn snapshots(&self, peers: &[usize]) -> Result<ByPeer<Snapshot>, AttachError> {
         self.snapshots_under(&self.ids(), peers).await
@@ -149,12 +141,6 @@ impl<'a, R: MemberRpc> Session<'a, R> {
         Ok(states.filter_map(|(peer, state)| Some((*peer, state?))).collect())
     }
 
-    /// Returns the live peers that answer a call. It waits for a silent one until its link ends, but does not drop it.
-    pub(super) async fn answering_peers(&self) -> Result<Vec<usize>, AttachError> {
-        let answers = self.send(&self.live_peers(), |_| Command::Renew).await?;
-        Ok(answers.into_iter().filter_map(|(peer, answer)| answer.map(|_| peer)).collect())
-    }
-
     /// Sends the coordinator a command.
     pub(super) async fn ask(&self, command: Command) -> Result<Option<Outcome>, AttachError> {
         let answer = self.send(&[COORDINATOR], |_| command.clone()).await?.remove(&COORDINATOR);
@@ -163,7 +149,7 @@ impl<'a, R: MemberRpc> Session<'a, R> {
 
     /// Records that a peer has dropped out, so that it gets no further work. Fails for the coordinator, without which
     /// no peer can be reached.
-    pub(super) fn drop_peer(&self, peer: usize, reason: &str) -> Result<(), AttachError> {
+    fn drop_peer(&self, peer: usize, reason: &str) -> Result<(), AttachError> {
         let message = format!("{} dropped out: {reason}.", self.peers[peer].1);
         if peer == COORDINATOR {
             return Err(AttachError::Unreachable(message));

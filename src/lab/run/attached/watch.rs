@@ -7,7 +7,6 @@
 use std::time::{Duration, Instant};
 
 use async_io::Timer;
-use futures_lite::future;
 
 use super::outage::{CUT_PERIOD, OUTAGE_MAX};
 use super::run::Load;
@@ -23,7 +22,6 @@ use crate::lab::results::statistics::milliseconds;
 use crate::lock::Mutex;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::{LEVEL_29, LEVEL_30};
 use crate::protocol::model::version::VersionVector;
 use crate::server::rpc::member::Snapshot;
 use crate::server::rpc::probe::{Command, Outcome};
@@ -76,8 +74,6 @@ pub(super) struct DropoutMonitor<'a, R> {
 
 /// One period in which a peer had no link to the coordinator, and its recovery.
 struct Absence {
-    /// When the peer last answered. A link outlasts its peer by about 2 s, so this is known only if a failure is expected.
-    silent_from: Instant,
     /// The time of the last poll at which the peer had no link.
     last_unlinked_at: Instant,
     /// The time of the first such poll.
@@ -125,11 +121,11 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
     /// Returns the instructions for the user to cause an outage. The coordinator must stay reachable for this process, and
     /// so may be unplugged only if it `is_local`.
     pub(super) fn instructions(&self, point: &Point, is_local: bool) -> String {
-        let (names, level) = (self.session.names(), self.session.wire_level);
-        let (coordinator, may_unplug) = (&names[COORDINATOR], is_local && level >= LEVEL_30);
+        let names = self.session.names();
+        let coordinator = &names[COORDINATOR];
         let primary_hint = match self.primaries[..] {
             [] => "Eventual mode has no primary, so any will do.".to_owned(),
-            [COORDINATOR] if !may_unplug => {
+            [COORDINATOR] if !is_local => {
                 format!("The primary is {coordinator}: to see it fail, attach to another member.")
             }
             [.., last] => format!(
@@ -138,7 +134,7 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 names[last]
             ),
         };
-        let action = match (point.cuts_network, may_unplug) {
+        let action = match (point.cuts_network, is_local) {
             (true, true) => {
                 "unplug one or more machines, and plug them in again 3 to 60 s later".to_owned()
             }
@@ -152,10 +148,10 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 "unplug or stop one machine other than {coordinator}, and bring it back 5 s later"
             ),
         };
-        // Earlier levels have no command that ends a phase.
-        let early_end = if level >= LEVEL_29 { ", or until all have caught up" } else { "" };
         let seconds = point.config.issuing().as_secs();
-        format!("Now {action}. {primary_hint} The writes go on for {seconds} s{early_end}.")
+        format!(
+            "Now {action}. {primary_hint} The writes go on for {seconds} s, or until all have caught up."
+        )
     }
 
     pub(super) fn was_primary(&self, name: &str) -> bool {
@@ -165,29 +161,6 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
     /// Returns the primary at the start, if there was just one.
     pub(super) fn first_primary(&self) -> Option<usize> {
         self.primaries.first().copied().filter(|_| self.primaries.len() == 1)
-    }
-
-    /// Polls until an error occurs, so the caller races it against the run. With `expects_failure`, it ends the load once
-    /// all peers that dropped out have caught up.
-    pub(super) async fn run<T>(
-        &mut self,
-        expects_failure: bool,
-        notify: &(dyn Fn(&str) + Sync),
-        control: &Control<'_>,
-    ) -> Result<T, AttachError> {
-        let (session, answered_at) = (self.session, Mutex::new(ByPeer::new()));
-        let call_peers = async {
-            // From level 30, the nodes time the outage themselves.
-            if !expects_failure || session.wire_level >= LEVEL_30 {
-                return future::pending().await;
-            }
-            loop {
-                let (sent_at, peers) = (Instant::now(), session.answering_peers().await?);
-                answered_at.lock().extend(peers.into_iter().map(|peer| (peer, sent_at)));
-                Timer::after(2 * POLL_INTERVAL).await;
-            }
-        };
-        future::or(call_peers, self.poll(expects_failure, notify, control, &answered_at)).await
     }
 
     /// Returns the peers that the coordinator does not hear, although their links may not have ended yet.
@@ -215,16 +188,15 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
         Ok(())
     }
 
-    async fn poll<T>(
+    /// Polls until an error occurs, so the caller races it against the run. With `expects_failure`, it ends the load once
+    /// all peers that dropped out have caught up.
+    pub(super) async fn run<T>(
         &mut self,
         expects_failure: bool,
         notify: &(dyn Fn(&str) + Sync),
         control: &Control<'_>,
-        answered_at: &Mutex<ByPeer<Instant>>,
     ) -> Result<T, AttachError> {
         let (session, names) = (self.session, self.session.names());
-        // Such nodes keep their records while they are away.
-        let awaits_return = expects_failure && session.wire_level >= LEVEL_30;
         loop {
             let caught_up_at =
                 Option::<Vec<_>>::from_iter(self.absences.values().map(Absence::caught_up_at));
@@ -236,7 +208,7 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 && session.snapshots_under(&self.ids, &self.peers).await?.len() == self.peers.len();
             if is_over {
                 *control.ending.lock() = Ending::Now;
-            } else if let Some(at) = last_dropout_at.filter(|_| awaits_return) {
+            } else if let Some(at) = last_dropout_at.filter(|_| expects_failure) {
                 *control.ending.lock() = Ending::NotBefore(at + OUTAGE_MAX);
             }
             let is_idle = caught_up_at.is_some() && !expects_failure;
@@ -249,7 +221,7 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
             if !is_idle {
                 self.recognize_restarts(&coordinator).await?;
             }
-            let silent = if awaits_return { self.silent_peers().await? } else { Vec::new() };
+            let silent = if expects_failure { self.silent_peers().await? } else { Vec::new() };
             let ids = &self.ids;
             let first_shard = coordinator.replicas.values().next();
             let primary = first_shard.map_or(coordinator.primary, |replica| replica.primary);
@@ -273,12 +245,7 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                     self.absences.get(&peer).filter(|absence| absence.catch_up_targets.is_none());
                 let first_unlinked_at =
                     ongoing.map_or(polled_at, |absence| absence.first_unlinked_at);
-                // A peer that was dropped gets no more calls, so the time of its last answer serves only once.
-                let silent_from = ongoing.map(|absence| absence.silent_from);
                 let absence = Absence {
-                    silent_from: silent_from
-                        .or(answered_at.lock().remove(&peer))
-                        .unwrap_or(polled_at),
                     last_unlinked_at: polled_at,
                     first_unlinked_at,
                     catch_up_targets: None,
@@ -287,9 +254,6 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 let is_first_dropout = self.absences.insert(peer, absence).is_none();
                 if is_first_dropout {
                     notify(&format!("{} has dropped out.", names[peer]));
-                }
-                if expects_failure && !awaits_return {
-                    session.drop_peer(peer, "its link ended")?;
                 }
             }
             // Check the peers that have returned, but have not caught up yet.
@@ -329,7 +293,7 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
             let down = absence.map(|it| {
                 let has_returned = it.catch_up_targets.is_some();
                 (
-                    time(it.silent_from),
+                    time(it.first_unlinked_at),
                     if has_returned { time(it.last_unlinked_at) } else { seconds },
                 )
             });

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::lock::Mutex;
+use crate::protocol::model::level::LEVEL_MIN;
 use crate::server::rpc::probe::Description;
 use crate::server::rpc::{Responses, Timing};
 
@@ -144,7 +145,7 @@ impl Lan {
                 members: ids().map(|it| (it, format!("m{}", it.0))).collect(),
                 structure: None,
             }),
-            Command::Levels => Outcome::Levels(ids().map(|it| (it, LEVEL_28)).collect()),
+            Command::Levels => Outcome::Levels(ids().map(|it| (it, LEVEL_MIN)).collect()),
             _ => Outcome::Done,
         };
         (outcome, Duration::ZERO)

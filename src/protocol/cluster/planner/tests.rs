@@ -100,7 +100,7 @@ proptest! {
     ) {
         let layout = Layout::new(shards, replicas).unwrap();
         let mut table = formed_table(layout, replicas + spare);
-        if is_retired { remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_22) } else { table.nodes.get_mut(&NodeId(0)).unwrap().is_draining = true }
+        if is_retired { remove_departed(&mut table, &[NodeId(0)].into()) } else { table.nodes.get_mut(&NodeId(0)).unwrap().is_draining = true }
         settle(&mut table, layout);
         prop_assert!(table.shards.iter().all(|it| it.role(NodeId(0)).is_none()));
         table.nodes.remove(&NodeId(0));
@@ -134,7 +134,7 @@ fn the_last_replica_of_a_shard_stays_in_the_table() {
     let layout = Layout::new(4, 1).unwrap();
     let mut table = formed_table(layout, 2);
     let before = table.shards.clone();
-    remove_departed(&mut table, &[NodeId(0)].into(), LEVEL_22);
+    remove_departed(&mut table, &[NodeId(0)].into());
     settle(&mut table, layout);
     assert_eq!(table.shards, before);
 }
@@ -185,7 +185,7 @@ fn a_move_deletes_no_replica_of_a_shard_that_has_lost_one() {
         let layout = Layout::new(1, 3).unwrap();
         keep_copies_after_loss(&mut table, layout);
         assert_eq!(table.shards[0], shard);
-        remove_departed(&mut table, &[lost].into(), LEVEL_22);
+        remove_departed(&mut table, &[lost].into());
         keep_copies_after_loss(&mut table, layout);
         assert_eq!(table.shards[0].role(kept), Some(Role::Joining { replaces: None }));
     }
@@ -264,20 +264,16 @@ fn a_stopping_node_removes_resting_replicas_only_from_its_own_shards() {
 fn only_a_shard_whose_last_copy_was_in_memory_starts_empty() {
     let (lost, other) = (NodeId(0), NodeId(1));
     // Node `lost` has the only serving replica and departs. `role` is that of a replica on node `other`, if any.
-    let open_and_serving_after_loss = |is_volatile, level, role: Option<Role>| {
+    let open_and_serving_after_loss = |is_volatile, role: Option<Role>| {
         let mut table = formed_table(Layout::new(1, 1).unwrap(), 1);
         register(&mut table, 1..2);
         table.nodes.values_mut().for_each(|entry| entry.is_volatile = is_volatile);
         role.into_iter().for_each(|role| table.shards[0].set_role(other, role));
-        remove_departed(&mut table, &[lost].into(), level);
+        remove_departed(&mut table, &[lost].into());
         (table.shards[0].is_open, table.shards[0].serving().collect::<Vec<_>>())
     };
     // The first argument says whether the nodes are in-memory nodes.
-    assert_eq!(open_and_serving_after_loss(true, LEVEL_22, None), (false, vec![]));
-    assert_eq!(
-        open_and_serving_after_loss(true, LEVEL_22, Some(Role::Leaving)),
-        (true, vec![other])
-    );
-    assert_eq!(open_and_serving_after_loss(false, LEVEL_22, None), (true, vec![lost]));
-    assert_eq!(open_and_serving_after_loss(true, LEVEL_22 - 1, None), (true, vec![lost]));
+    assert_eq!(open_and_serving_after_loss(true, None), (false, vec![]));
+    assert_eq!(open_and_serving_after_loss(true, Some(Role::Leaving)), (true, vec![other]));
+    assert_eq!(open_and_serving_after_loss(false, None), (true, vec![lost]));
 }

@@ -12,6 +12,7 @@ use super::*;
 use crate::protocol::cluster::table::Role;
 use crate::protocol::command::operation::{Answer, Expiry, Operation};
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::level::LEVEL_MIN;
 use crate::protocol::model::replica_state::Wait;
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 use crate::protocol::transfer::LinkProperties;
@@ -134,7 +135,7 @@ fn a_shard_without_a_live_replica_is_an_error() {
 fn strong_harness() -> (RouteHarness, Batch) {
     let mut harness = RouteHarness::new();
     harness.route.epoch = Epoch(1);
-    harness.route.enable_tickets(5, LEVEL_28);
+    harness.route.enable_tickets(5, LEVEL_MIN);
     harness.submit(&[(1, CallKind::Write), (1, CallKind::Write)]);
     let (_, batch) = harness.take_sent();
     (harness, batch)
@@ -168,14 +169,13 @@ fn a_far_replica_does_not_delay_the_unknown_of_a_write() {
         let (transfers, replicas) = (Transfers::default(), [A, B, NodeId(3)]);
         for (peer, millis) in replicas.into_iter().zip([1, 1, 400]) {
             let round_trip = Duration::from_millis(millis);
-            transfers
-                .link_up(peer, LinkProperties { round_trip, level: LEVEL_28, is_direct: true });
+            transfers.link_up(peer, LinkProperties { round_trip, is_direct: true });
         }
         let route = Route { epoch, ..Route::new(NodeId(0), ShardId(3), 7, &transfers) };
         let mut harness = RouteHarness { route, out: RouteOutput::default() };
         harness.place(&replicas, &replicas);
         harness.route.is_switching = false;
-        harness.route.enable_tickets(5, LEVEL_28);
+        harness.route.enable_tickets(5, LEVEL_MIN);
         harness.route.tick(NOW, &mut harness.out);
         harness.submit(&[(1, CallKind::Write)]);
         assert_ne!(harness.take_sent().0, NodeId(3));
@@ -204,7 +204,7 @@ fn ticket_has_the_epoch_at_forwarding_time() {
     for first in [&[NodeId(0), A][..], &[]] {
         let mut harness = RouteHarness::new();
         harness.route.epoch = Epoch(1);
-        harness.route.enable_tickets(5, LEVEL_28);
+        harness.route.enable_tickets(5, LEVEL_MIN);
         harness.place(first, first);
         harness.submit(&[(1, CallKind::Write)]);
         harness.route.epoch = Epoch(3);
@@ -364,7 +364,7 @@ fn a_delete_is_refused_only_when_every_replica_has_declined_it() {
 fn a_delete_does_not_overtake_a_write_in_doubt() {
     let mut harness = RouteHarness::new();
     harness.route.epoch = Epoch(1);
-    harness.route.enable_tickets(5, LEVEL_28);
+    harness.route.enable_tickets(5, LEVEL_MIN);
     harness.submit_writes(&[true, false]);
     harness.take_sent();
     harness.place(&[A, B], &[B]);

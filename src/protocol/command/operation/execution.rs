@@ -28,7 +28,7 @@ use crate::protocol::command::context::{Context, Effects};
 use crate::protocol::model::cell::{CellWrite, Cells, Content, Field, Key, RESERVED_PREFIX, Seen};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::{LEVEL_24, LEVEL_25};
+use crate::protocol::model::level::{LEVEL_FLUSH_PER_DATABASE, LEVEL_LATE_WRITES};
 use crate::protocol::model::role;
 use crate::protocol::model::role::NAME_BYTES_MAX;
 use crate::protocol::model::stamp::Dot;
@@ -178,7 +178,7 @@ impl<'a> Execution<'a> {
     /// That is always so in eventual mode. From wire level 24 it is also so in strong mode, because late writes are
     /// then merged with the log's writes. Log entries of older levels assume that no concurrent write exists.
     pub(in crate::protocol::command) fn may_have_concurrent_writes(&self) -> bool {
-        self.mode == Mode::Eventual || self.context.level >= Some(LEVEL_24)
+        self.mode == Mode::Eventual || self.context.level >= Some(LEVEL_LATE_WRITES)
     }
 
     /// Returns the origin under which the task writes.
@@ -592,7 +592,7 @@ impl<'a> Execution<'a> {
         // begins with a whole-key tombstone. From wire level 25 that applies only to the database being flushed, and
         // below that level to all databases.
         let is_flushing = |store: &Store| {
-            if self.context.level >= Some(LEVEL_25) {
+            if self.context.level >= Some(LEVEL_FLUSH_PER_DATABASE) {
                 store.is_flushing_database(self.context.database)
             } else {
                 store.is_flushing()

@@ -16,7 +16,7 @@ use super::keys::Ends;
 use super::{Answer, Argument, Mode, Refused, TEXT_BYTES_MAX, Why};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::LEVEL_23;
+use crate::protocol::model::level::LEVEL_LOGGED_COUNTS;
 use crate::protocol::model::number;
 use crate::protocol::model::number::{FloatSumError, clamp_counter, integer};
 use crate::protocol::model::role::{self, Count};
@@ -441,7 +441,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     // - From level 24, where concurrent writes are possible, it writes a key's first count too.
     let may_write_count = old_total_fits.unwrap_or(cx.may_have_concurrent_writes())
         && new_count.is_some()
-        && cx.context.level >= Some(LEVEL_23);
+        && cx.context.level >= Some(LEVEL_LOGGED_COUNTS);
     if cx.mode() == Mode::Strong && !may_write_count {
         write(cx, key, after.to_string().as_bytes(), Expiry::Keep);
     } else {

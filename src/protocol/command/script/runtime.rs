@@ -40,7 +40,7 @@ use super::meter::{self, Pass};
 use super::{Invocation, SOURCE_BYTES_MAX, bit, convert, json, lazy, msgpack, portable, strings};
 use crate::protocol::command::operation::{Answer, Argument, Execution, Mode};
 use crate::protocol::command::parse::CommandError;
-use crate::protocol::model::level::{LEVEL_22, LEVEL_23};
+use crate::protocol::model::level::{LEVEL_METERED_SCRIPTS, LEVEL_SAMPLED_TABLES};
 
 /// A transaction starts no further script after this much work.
 const TRANSACTION_WORK_MAX: u64 = WORK_MAX;
@@ -100,7 +100,7 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
     // All voters must get the same result for a log entry, so it runs with the sandbox of the entry's wire level. Level
     // 22 added the meter. Level 23 added sampling, which detects the work that Lua does inside tables (`tables.lua`).
     // In eventual mode no other replica runs the script, so the latest sandbox is safe.
-    let [is_metered, samples_tables] = [LEVEL_22, LEVEL_23]
+    let [is_metered, samples_tables] = [LEVEL_METERED_SCRIPTS, LEVEL_SAMPLED_TABLES]
         .map(|level| context.level >= Some(level) || cx.mode() == Mode::Eventual);
     let pass = if is_metered { Pass::Estimated } else { Pass::Unmetered };
     // The result of the trial, or `None` if the script must run again in a fresh interpreter.

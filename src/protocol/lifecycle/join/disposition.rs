@@ -29,7 +29,6 @@ use std::collections::BTreeSet;
 use super::Join;
 
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Stamped};
-use crate::protocol::model::level::LEVEL_23;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
@@ -231,11 +230,8 @@ impl<'a> KeySides<'a> {
             return CellDisposition::Remove;
         }
         if self.key.is_reserved() {
-            // A reserved key has no orphans. Its new cells are kept, except that members below wire level 23 would
-            // reject a cell whose origin the peer's fold has dropped.
-            let is_refused =
-                self.join.peer_has_dropped(*dot) && self.join.state.level().get() < LEVEL_23;
-            return if is_refused { CellDisposition::Remove } else { CellDisposition::Keep };
+            // A reserved key has no orphans, so its new cells are kept.
+            return CellDisposition::Keep;
         }
         if is_live_count(cell) && self.would_outlive_its_ttl(our_version) {
             let is_expired = has_expired(self.only_ours.iter(), self.join.state.wall());
@@ -398,11 +394,6 @@ impl Join<'_> {
     fn is_purgeable<'c>(&self, mut cells: impl Iterator<Item = &'c Stamped> + Clone) -> bool {
         has_expired(cells.clone(), self.purgeable.until)
             && cells.all(|(stamp, dot, _)| self.purgeable.dots.includes_cell(*stamp, *dot))
-    }
-
-    /// Whether the peer's fold has dropped the dot's origin.
-    fn peer_has_dropped(&self, dot: Dot) -> bool {
-        self.their_context.fold.is_some_and(|fold| fold.drops(dot.origin))
     }
 
     /// Whether the last switch to strong mode completed without this cell, which the peer has not seen. A count is

@@ -12,7 +12,6 @@
 
 use super::Roster;
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::record::{Append, Begin};
 
@@ -63,11 +62,8 @@ impl Roster {
     }
 
     /// Computes `past_origins` for this node's next roster entry: all its known origins except the current one and
-    /// those in `Member::former`. Does nothing below wire level 26, where entries have no such list.
+    /// those in `Member::former`.
     pub(crate) fn update_past_origins(&mut self, state: &Replicated) {
-        if state.level().get() < LEVEL_26 {
-            return;
-        }
         let (config, former) = (state.config(), self.former_origins(state));
         let mut past = Vec::new();
         // An origin that appears twice keeps its later position.

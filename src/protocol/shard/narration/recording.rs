@@ -1,4 +1,4 @@
-//! Records a replica's timeline, for the dashboard and for `compare --attach` at wire level 29.
+//! Records a replica's timeline, for the dashboard.
 //!
 //! Each entry (a *note*) has the time of the input that caused it. So a note with the time of the last `Received` note
 //! before it is an effect of that message.
@@ -14,7 +14,6 @@ use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 use crate::protocol::wire::boundary::Send;
-use crate::protocol::wire::event::Event;
 use crate::protocol::wire::message::Message;
 
 /// How far back the notes reach.
@@ -26,7 +25,7 @@ pub(crate) const NOTES_MAX: usize = 6_000;
 /// The most notes recorded per second, so that a viewer cannot slow a busy node.
 const RATE_MAX: u32 = 2_000;
 
-/// The notes after a cursor. From wire level 22.
+/// The notes after a cursor.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Timeline {
     /// The member's monotonic clock, which also times the notes.
@@ -41,8 +40,7 @@ pub(crate) struct Timeline {
 /// One timeline entry. `identity` is a number derived from the message, which pairs a `Sent` note with the `Received`
 /// notes of other members. `narration` is the message in plain words.
 ///
-/// The variants from `Request` on need wire level 29, and only `Recording::finish` returns them. Those from
-/// `SentPiece` on need level 30, and only a `Trace` has them.
+/// Only a `Trace` has the variants from `Request` on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Note {
     Sent {
@@ -122,7 +120,7 @@ impl Recording {
     }
 
     /// Adds a note, unless the rate limit is reached.
-    pub(crate) fn record(&mut self, now: Time, note: impl FnOnce() -> Note) {
+    fn record(&mut self, now: Time, note: impl FnOnce() -> Note) {
         if self.admits(now) {
             self.push(now, note());
         }
@@ -133,22 +131,10 @@ impl Recording {
         self.record(now, || Note::Received { from, identity: pairing_id(message) });
     }
 
-    /// Records the shard's position after an input, the writes that have become visible, and the messages that it sends.
-    pub(crate) fn record_output(
-        &mut self,
-        now: Time,
-        shard: &Shard,
-        events: &[Event],
-        sends: &[Send],
-    ) {
+    /// Records the shard's position after an input, and the messages that it sends.
+    pub(crate) fn record_output(&mut self, now: Time, shard: &Shard, sends: &[Send]) {
         if self.admits(now) {
             self.record_position(now, shard);
-        }
-        for event in events {
-            if let Event::Visible { stamp, .. } = *event {
-                let slot = self.position.as_ref().and_then(|it| it.log).map(|it| it.applied);
-                self.record(now, || Note::Stored { stamp, slot });
-            }
         }
         for Send { to, envelope, .. } in sends {
             self.record(now, || Note::Sent {
@@ -160,7 +146,7 @@ impl Recording {
         }
     }
 
-    /// Returns the dashboard's notes among the latest `notes_max` after `cursor`.
+    /// Returns the latest `notes_max` notes after `cursor`.
     pub(crate) fn read(
         &mut self,
         now: Time,
@@ -183,30 +169,12 @@ impl Recording {
             unread_count.unwrap_or(u64::MAX).saturating_add(self.cursor - cursor_before);
         let first_index =
             self.notes.len().saturating_sub(unread_count_now.min(notes_max as u64) as usize);
-        let notes = self.notes.iter().skip(first_index).filter(|(_, note)| {
-            matches!(note, Note::Sent { .. } | Note::Received { .. } | Note::Reached(..))
-        });
-        self.timeline(now, notes.cloned())
-    }
-
-    /// Returns the notes for a picture. It needs no positions and no text, so no key or value is among them.
-    pub(crate) fn finish(mut self, now: Time) -> Timeline {
-        let mut notes = std::mem::take(&mut self.notes);
-        notes.retain_mut(|(_, note)| {
-            if let Note::Sent { narration, .. } = note {
-                (narration.text, narration.commands) = Default::default();
-            }
-            !matches!(note, Note::Reached(..))
-        });
-        self.timeline(now, notes.into_iter())
-    }
-
-    fn timeline(&self, now: Time, notes: impl Iterator<Item = (Time, Note)>) -> Timeline {
+        let notes = self.notes.iter().skip(first_index);
         Timeline {
             now: now.since(Time::START),
             cursor: self.cursor,
             has_gaps: self.skipped_at.is_some_and(|at| now.since(at) < HISTORY),
-            notes: notes.map(|(at, note)| (at.since(Time::START), note)).collect(),
+            notes: notes.map(|(at, note)| (at.since(Time::START), note.clone())).collect(),
         }
     }
 
@@ -282,15 +250,5 @@ mod tests {
         assert_eq!(recording.read(at(10), &shard, None, usize::MAX).notes.len(), NOTES_MAX);
         let few = recording.read(at(10), &shard, Some(second.cursor), 5);
         assert!(matches!(few.notes[..], [_, _, _, _, (_, Note::Reached(..))]));
-    }
-
-    /// A dashboard of wire level 28 could not decode the other notes.
-    #[test]
-    fn a_viewer_gets_only_messages_and_positions() {
-        let mut recording = Recording::new(at(0), 0);
-        recording.record(at(0), || Note::Synced(Duration::ZERO));
-        let viewed = recording.read(at(0), &shard(), None, usize::MAX);
-        assert!(matches!(viewed.notes[..], [(_, Note::Reached(..))]));
-        assert!(matches!(recording.finish(at(0)).notes[..], [(_, Note::Synced(_))]));
     }
 }

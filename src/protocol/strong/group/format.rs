@@ -10,6 +10,7 @@
 use bytes::Bytes;
 
 use super::Voter;
+use crate::protocol::wire::framing::CONSENSUS_PREFIX;
 
 /// The sizes of the library's fields.
 const SLOT_BYTES: usize = 8;
@@ -24,9 +25,6 @@ const CONFIG_EPOCH_BYTES: usize = 8;
 
 /// The size of the key that identifies a proposal or an entry: a voter and two 64-bit numbers.
 const KEY_BYTES: usize = 20;
-
-/// The prefix of a message: magic and format version. The kind follows.
-const MESSAGE_PREFIX: &[u8] = b"QP\x01";
 
 /// The highest byte that counts as a kind. The library uses 1 to 9. This crate's cost reports have the same prefix, but
 /// continue with a MessagePack array, whose first byte is higher.
@@ -116,7 +114,7 @@ impl Head {
     /// Parses the header. Returns `None` if it is malformed, or if the message is not the library's.
     pub(crate) fn of(message: &[u8]) -> Option<Self> {
         let (kind, rest) = message
-            .strip_prefix(MESSAGE_PREFIX)?
+            .strip_prefix(CONSENSUS_PREFIX)?
             .split_first()
             .filter(|(kind, _)| **kind <= KIND_MAX)?;
         let from = rest.get(CLUSTER_ID_BYTES + CONFIG_EPOCH_BYTES..)?.first_chunk()?;

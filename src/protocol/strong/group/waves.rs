@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use crate::protocol::model::time::Time;
 use crate::protocol::transfer::MessageSplitter;
+use crate::protocol::wire::framing::BUNDLE_PREFIX;
 
 /// The most messages from backups that wait for the next wave. That is more than the entries that 9 voters may have in
 /// flight.
@@ -24,9 +25,6 @@ const WAITING_MAX: usize = 256;
 /// The longest that a wave makes new entries wait. A write's timeout begins only when it is proposed. So without this
 /// limit, its client would get no reply for as long as the log is stalled.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-
-/// The prefix of a bundle. The library's messages begin with `QP`.
-const BUNDLE_PREFIX: &[u8] = b"QB";
 
 /// No more messages are added to a bundle of this size. Beyond it, saving their headers gains little.
 const BUNDLE_BYTES_MAX: usize = 8 << 10;
@@ -42,8 +40,7 @@ pub(super) struct Waves {
     waiting: Vec<Bytes>,
 }
 
-/// Several short payloads of `Core` messages in one, each after its length in 2 bytes. Bundles exist from wire level
-/// 26.
+/// Several short payloads of `Core` messages in one, each after its length in 2 bytes.
 pub(crate) struct Bundle;
 
 impl Waves {

@@ -1,4 +1,4 @@
-//! The log call that merges late writes, from wire level 24.
+//! The log call that merges late writes.
 //!
 //! A write is *late* if it precedes the last strong epoch and is not in that epoch's *base*, the writes that the epoch
 //! began with. The member that has such writes, the *sender*, submits them in batches, and every voter merges a batch
@@ -20,7 +20,6 @@ use super::dots_beyond_base;
 use crate::msgpack;
 use crate::protocol::command::operation::{Answer, Moment};
 use crate::protocol::model::cell::{CellWrite, Stamped, Write};
-use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
@@ -40,7 +39,7 @@ const TAG: u8 = 0xc3;
 /// A still lower limit would split more transactions. Suppose that a transaction sets `a` and `b`, and a later write
 /// overwrites `b`. The sender then stores only `a` of the transaction. If a batch ends between the two writes, readers
 /// see the new `a` with the old `b` until the next batch has merged.
-pub(super) const BATCH_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 
 /// A batch keeps the cells of one write together up to this size. Beyond it the write is split, so that each batch fits
 /// into a log entry.
@@ -63,7 +62,7 @@ pub(crate) struct LateBatch {
     /// replaced or deleted. Another member may still store those cells. The voters mark the dots as received, so that
     /// it cannot bring them back.
     superseded: Option<Captured>,
-    /// Only in the last batch, from level 25: the sender's cells of reserved (internal) keys that are not in the base,
+    /// Only in the last batch: the sender's cells of reserved (internal) keys that are not in the base,
     /// such as roster entries. Such a cell may be what replaced the cell of a `superseded` dot. A voter that marks that
     /// dot must get the replacement too, because replicas with the same dots must have the same cells.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -76,7 +75,6 @@ impl LateBatch {
     pub(super) fn of_oldest_writes(
         state: &Replicated,
         ledger: &Ledger,
-        bytes_max: usize,
     ) -> Option<(Self, VersionVector)> {
         let (store, late) = (state.store(), state.store().withheld_late_dots()?);
         let late_cells_of = |(origin, dots)| {
@@ -102,7 +100,7 @@ impl LateBatch {
             };
             // A cell with the stamp of the last one belongs to the same write.
             let size_limit =
-                |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { bytes_max };
+                |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { BATCH_BYTES };
             bytes += cell.bytes();
             if batch.writes.last().is_some_and(|last| bytes > size_limit(last)) {
                 break;
@@ -142,7 +140,7 @@ impl LateBatch {
         let cells = dots.iter().flat_map(|(origin, held)| state.store().cells_by(origin, held));
         for (stamp, dot, cell) in cells {
             stored.insert(dot);
-            if cell.key.is_reserved() && state.level().get() >= LEVEL_25 {
+            if cell.key.is_reserved() {
                 self.reserved.push(Write::new(stamp, dot.seq, [cell]));
             }
         }

@@ -12,15 +12,15 @@
 
 use bytes::Bytes;
 
+use super::Log;
 use super::role::UnansweredRequest;
-use super::{Log, time};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_26;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::group::{Bundle, Group, Head, Packet, Purpose, has_reconfiguration};
 use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX};
+use crate::protocol::wire::framing::CLOCK_PROBE_PREFIX;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::message::{Message, RoundId};
@@ -40,11 +40,10 @@ impl Log {
         output: &mut Output,
     ) {
         let clock_probes = self.take_clock_probes(state, to, &strong_message);
-        // Bundle only if the peer can read bundles, which exist from wire level 26. A delayed clock probe proves that
-        // it can, because probes are delayed only from level 29. Without such a probe, only a pipelined log bundles: it
-        // has several slots in flight, and so sends many short messages at once.
+        // A delayed clock probe shares a bundle with the message. Without one, only a pipelined log bundles: it has
+        // several slots in flight, and so sends many short messages at once.
         let may_bundle = clock_probes.iter().any(Option::is_some)
-            || state.level().get() >= LEVEL_26 && self.group().is_some_and(Group::is_pipelined);
+            || self.group().is_some_and(Group::is_pipelined);
         let delayed = clock_probes.into_iter().flatten().chain(self.batching.take_decisions(to));
         for strong_message in delayed.chain([strong_message]) {
             if may_bundle && append_to_bundle(state, to, &strong_message, output).is_some() {
@@ -75,7 +74,7 @@ impl Log {
                 to,
                 from,
                 applied,
-                bytes: encode_side_message(time::PROBE_PREFIX, &probe?),
+                bytes: encode_side_message(CLOCK_PROBE_PREFIX, &probe?),
             })
         })
     }

@@ -14,7 +14,6 @@ mod readings;
 mod rewind;
 
 pub(crate) use clock::CLOCK_JUMP_MILLISECONDS_MIN;
-pub(super) use readings::PROBE_PREFIX;
 pub(crate) use readings::{ClockProbe, linked_voters};
 
 use crate::protocol::model::id::NodeId;

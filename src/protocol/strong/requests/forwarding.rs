@@ -25,7 +25,6 @@ use crate::protocol::gossip::Peers;
 use crate::protocol::model::config::Durability;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_29;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::event::Disk;
@@ -347,8 +346,8 @@ impl Requests {
         // needs this node's sync before its reply.
         let awaits_sync =
             cx.output.append.awaited && cx.state.config().durability == Durability::Always;
-        // From wire level 29, tell the sender which calls were returned for lack of space.
-        if self.disk == Disk::LowSpace && cx.state.level().get() >= LEVEL_29 {
+        // Tell the sender which calls were returned for lack of space.
+        if self.disk == Disk::LowSpace {
             for (_, outcome) in self.peer_outcomes.values_mut().flatten() {
                 if let Relayed::Returned(call) = outcome {
                     call.lacks_space = Task::needs_disk_space(&call.operation);

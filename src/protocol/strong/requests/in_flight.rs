@@ -22,14 +22,13 @@ use super::queue::request_bytes;
 use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext, Requester, may_write};
 use crate::protocol::model::hedge_delay::{HEDGE_DELAY_MIN, HedgeDelay};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::{LEVEL_24, LEVEL_29};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::transfer::LARGE_BYTES;
-use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::Refusal;
+use crate::protocol::wire::relayed::Relayed;
 use crate::protocol::wire::ticket::{Issuer, Ticket};
 
 /// This member's forwarded requests that have no outcome yet.
@@ -199,7 +198,7 @@ impl InFlight {
         state: &mut Replicated,
         now: Time,
         voter: NodeId,
-        author: Option<Author>,
+        author: Author,
         requests: Vec<(Requester, Call)>,
     ) -> Vec<(u64, Call)> {
         let message_id = self.next_number(state);
@@ -214,8 +213,7 @@ impl InFlight {
             is_large,
             &mut self.requests.values().filter_map(|it| it.call.ticket),
         );
-        // Tickets exist from wire level 24.
-        let has_tickets = state.level().get() >= LEVEL_24 && state.epoch().is_strong();
+        let has_tickets = state.epoch().is_strong();
         let numbered = (message_id..).zip(requests).map(|(number, (requester, mut call))| {
             let is_write = may_write(&call);
             // A read that is pipelined behind a write needs a ticket too. Otherwise a second copy could run after a
@@ -225,7 +223,7 @@ impl InFlight {
             call.ticket = needs_ticket.then(&mut next_ticket);
             let is_routed = call.author.is_some();
             // Late writes get no author, because they must apply even after this node's term has ended.
-            call.author = call.author.or(author.filter(|_| !matches!(requester, Requester::Late)));
+            call.author = call.author.or((!matches!(requester, Requester::Late)).then_some(author));
             self.last_number = number;
             self.bytes += call.operation.len();
             let (sent_at, attempts) = (now, smallvec![(voter, Attempt::Open)]);
@@ -278,20 +276,18 @@ impl InFlight {
             self.requests.values().filter(|request| request.can_repeat_now_at(cx, voter));
         let due_messages = BTreeSet::from_iter(due_requests.map(|request| request.message_id));
         let mut messages = BTreeMap::<_, Vec<_>>::new();
-        let may_send_age = cx.state.level().get() >= LEVEL_29;
         let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
         for (number, request) in self.requests.iter_mut().filter(|(_, request)| {
             due_messages.contains(&request.message_id) && request.can_repeat_at(voter)
         }) {
             request.attempts.push((voter, Attempt::Open));
-            // From wire level 29, a resent write carries the age that it will have on arrival. From that age, the voter
+            // A resent write carries the age that it will have on arrival. From that age, the voter
             // can tell whether a TTL began to count before the request reached the client's node (`leases`).
             //
             // Suppose that voter A has applied `SET k v EX 10`, but counted the 10 s from too early a time, because its
             // machine was paused. The write is resent to voter B, which answers from its reply cache. Without the
             // check, the client would rely on a key that expires early.
-            let arrived_at =
-                request.requester.arrived_at().filter(|_| may_send_age && request.is_write);
+            let arrived_at = request.requester.arrived_at().filter(|_| request.is_write);
             let age = arrived_at.map(|at| cx.now.since(at) + round_trip);
             let call = Call { age, ..request.call.clone() };
             messages.entry(request.message_id).or_default().push((*number, call));

@@ -1,5 +1,5 @@
 //! Delays the reply to a write that has set a relative TTL, until the voters' clocks confirm the TTL's *start*, the
-//! time from which it counts. This is done from wire level 29.
+//! time from which it counts.
 //!
 //! The voter that proposes an entry chooses the start from *readings*: the times that the voters' clocks showed when it
 //! last asked them. Suppose that its machine has since been paused for 3 s, with its clocks stopped. The start is then

@@ -19,7 +19,7 @@ use super::queue::BATCH_BYTES;
 use super::staging::Staging;
 use super::{RequestContext, RequestList, Requester, Requests, TtlStartCheck};
 use crate::protocol::command::script::SharedCode;
-use crate::protocol::model::level::{LEVEL_28, LEVEL_29, LEVEL_31};
+use crate::protocol::model::level::LEVEL_31;
 use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::InjectedBug;
@@ -49,8 +49,8 @@ enum SizeClass {
 pub(super) struct ProposedEntry {
     /// The entry's deadline.
     wait: LogWait,
-    /// This node with its term when it made the entry. `None` if terms were not in use (`Terms::author`).
-    proposer: Option<Author>,
+    /// This node with its term when it made the entry.
+    proposer: Author,
     /// The library's number for the entry, once the library has it.
     proposal_id: Option<u64>,
     /// The library has reported that the entry was decided in this slot or an earlier one. Applying the entry removes
@@ -104,9 +104,7 @@ impl Requests {
             || cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now).is_none();
         // A program may drive a shard without giving it the wall time, which then stays 0.
         let has_clock = cx.state.wall().0 > 0;
-        // Requests for clock readings exist from wire level 28.
         let needs_readings = !self.writes.is_empty()
-            && cx.state.level().get() >= LEVEL_28
             && cx.log.group().is_some()
             && has_clock
             && (self.may_have_queued_ttls || lacks_proposal_time());
@@ -283,7 +281,7 @@ impl Requests {
             let was_staged = self.staged.remove(number).is_some();
             let refusal = if was_staged { Refusal::NoQuorum } else { Refusal::Unknown };
             if !was_staged && !given_up.is_empty() {
-                self.terms.give_up(entry.proposer);
+                self.terms.give_up(Some(entry.proposer));
             }
             refused.extend(given_up.into_iter().map(|requester| (requester, refusal)));
             // Keep the entry while anyone still waits for it.
@@ -325,31 +323,24 @@ impl Requests {
         let number = self.next_entry_number;
         self.next_entry_number += 1;
         let proposer = self.terms.author(cx);
-        // An entry has a header only if terms are in use. With a `ttl_start` of 0, relative TTLs count from the log's
-        // time.
-        let header = proposer.map(|proposer| {
-            let ttl_start = self
-                .may_have_queued_ttls
-                .then(|| cx.log.time.ttl_start(cx.state, cx.peers, cx.hard_state));
-            let (ttl_start, skew) = ttl_start.flatten().unwrap_or_default();
-            // All voters may propose at the same time, so each gets a part of the room.
-            let room = cx.state.disk_use().and_then(|disk| disk.write_bytes_max);
-            let voter_count = cx.hard_state.ledger.voter_set.len().max(1);
-            let write_bytes_max = room.map(|bytes| (bytes / voter_count) as u64);
-            let limits = Some(Limits { capped_by: skew, write_bytes_max })
-                .filter(|it| *it != Limits::default() && cx.state.level().get() >= LEVEL_31);
-            Header { proposer, cutoffs, ttl_start, limits: limits.map(Box::new) }
+        // With a `ttl_start` of 0, relative TTLs count from the log's time.
+        let ttl_start = self
+            .may_have_queued_ttls
+            .then(|| cx.log.time.ttl_start(cx.state, cx.peers, cx.hard_state));
+        let (ttl_start, skew) = ttl_start.flatten().unwrap_or_default();
+        // All voters may propose at the same time, so each gets a part of the room.
+        let room = cx.state.disk_use().and_then(|disk| disk.write_bytes_max);
+        let voter_count = cx.hard_state.ledger.voter_set.len().max(1);
+        let write_bytes_max = room.map(|bytes| (bytes / voter_count) as u64);
+        let limits = Some(Limits { capped_by: skew, write_bytes_max })
+            .filter(|it| *it != Limits::default() && cx.state.level().get() >= LEVEL_31);
+        let header = Header { proposer, cutoffs, ttl_start, limits: limits.map(Box::new) };
+        // The replies wait until the voters' clocks confirm that `ttl_start` is not too early (`leases`).
+        let ttl_check = (ttl_start.0 > 0).then(|| TtlStartCheck {
+            start: ttl_start,
+            proposed_at: cx.state.now(),
+            is_repeat: false,
         });
-        // From wire level 29, the replies wait until the voters' clocks confirm that `ttl_start` is not too early
-        // (`leases`).
-        let ttl_check = header
-            .as_ref()
-            .filter(|header| header.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_29)
-            .map(|header| TtlStartCheck {
-                start: header.ttl_start,
-                proposed_at: cx.state.now(),
-                is_repeat: false,
-            });
         #[cfg(test)]
         let ttl_check =
             ttl_check.filter(|_| !cx.state.has_injected_bug(InjectedBug::TrustsOwnClocks));
@@ -442,15 +433,10 @@ impl ProposedEntry {
 }
 
 impl EntryDraft {
-    fn new(
-        cx: &RequestContext<'_>,
-        number: u64,
-        mut calls: Vec<Call>,
-        header: Option<Header>,
-    ) -> Self {
+    fn new(cx: &RequestContext<'_>, number: u64, mut calls: Vec<Call>, header: Header) -> Self {
         let (incarnation, ledger) = (cx.log.incarnation(), &cx.hard_state.ledger);
-        // All calls get the time that a majority of the clocks has reached. Below wire level 28, a proposer cannot
-        // request clock readings, and may know too few clocks. Each call then keeps the time of its client's node.
+        // All calls get the time that a majority of the clocks has reached. If the proposer knows too few clocks,
+        // each call keeps the time of its client's node.
         if let Some(wall) = cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now) {
             calls.iter_mut().for_each(|call| call.moment.wall = wall);
         }
@@ -464,9 +450,16 @@ impl EntryDraft {
         // `by` and `number` let this voter recognize the entry as its own when it is decided. `rewinds` counts how
         // often the log's time has been set back.
         let (by, epoch, rewinds) = (incarnation.unwrap_or_default(), ledger.epoch, ledger.rewinds);
-        let entry = Entry::Calls { by, number, epoch, calls: refs.collect(), rewinds, header }
-            .encode()
-            .into();
+        let entry = Entry::Calls {
+            by,
+            number,
+            epoch,
+            calls: refs.collect(),
+            rewinds,
+            header: Some(header),
+        }
+        .encode()
+        .into();
         Self { incarnation, entry, calls }
     }
 }

@@ -5,7 +5,6 @@
 
 use super::{Requester, Requests};
 use crate::protocol::command::task::Task;
-use crate::protocol::model::level::LEVEL_29;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::{Replicated, SMALL_WRITE_BYTES, STRONG_COPIES};
 use crate::protocol::wire::ledger::Call;
@@ -37,7 +36,7 @@ impl Requests {
             return Some(call);
         }
         // Waiting does not help a call that is too large by itself.
-        let lacks_space = bytes > bytes_max && state.level().get() >= LEVEL_29;
+        let lacks_space = bytes > bytes_max;
         self.forward_or_return(requester, Call { lacks_space, ..call });
         None
     }

@@ -1,4 +1,4 @@
-//! Keeps a write from taking effect long after its client was told `UNKNOWN`. This exists from wire level 28.
+//! Keeps a write from taking effect long after its client was told `UNKNOWN`.
 //!
 //! The consensus library cannot withdraw an entry, so the log must ignore such a write when it is decided. For that,
 //! each request carries an `Author`: the client's node, and that node's current term. The ledger stores the highest
@@ -23,11 +23,11 @@ use serde::{Deserialize, Serialize};
 use super::RequestContext;
 use crate::msgpack;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::{LEVEL_28, LEVEL_29};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::linked_voters;
 use crate::protocol::wire::cutoff::{Author, CUTOFFS_MAX, Term};
+use crate::protocol::wire::framing::CUTOFF_REQUEST_PREFIX;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::ticket::Ticket;
@@ -44,20 +44,16 @@ const DOWN_NODES_MAX: usize = 16 * CUTOFFS_MAX;
 /// request. It is enough for many commits on a LAN.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Distinguishes a `CutoffRequest` from the consensus library's messages.
-const PREFIX: &[u8] = b"QC\x01";
-
 /// A node's id in 64 bits, as `Ticket::sender_of` computes it.
 type SenderId = u64;
 
-/// Asks a voter to propose the cutoffs that the sender's reads wait for. It is repeated until they are applied. This
-/// message exists from wire level 29.
+/// Asks a voter to propose the cutoffs that the sender's reads wait for. It is repeated until they are applied.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CutoffRequest(Vec<Author>);
 
 impl CutoffRequest {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        msgpack::decode(bytes.strip_prefix(PREFIX)?).ok()
+        msgpack::decode(bytes.strip_prefix(CUTOFF_REQUEST_PREFIX)?).ok()
     }
 }
 
@@ -84,14 +80,9 @@ pub(crate) struct Terms {
 
 impl Terms {
     /// Returns this node's id and current term, for the requests and entries that it sends now.
-    ///
-    /// Returns `None` below wire level 28, which has no terms. The exception is a voter at which reads wait for a
-    /// cutoff. Such a read has a term, so the cluster has reached level 28 even if this voter has not learned that yet.
-    /// And the voter needs an author, because an entry without one cannot carry cutoffs.
-    pub(super) fn author(&mut self, cx: &RequestContext<'_>) -> Option<Author> {
+    pub(super) fn author(&mut self, cx: &RequestContext<'_>) -> Author {
         self.adopt_cutoff(cx.state, &cx.hard_state.ledger);
-        let uses_terms = cx.state.level().get() >= LEVEL_28 || !self.awaited_by_reads.is_empty();
-        uses_terms.then(|| Author::new(cx.state.config().node, self.own_term))
+        Author::new(cx.state.config().node, self.own_term)
     }
 
     /// Raises this node's term to the cutoff that `ledger` stores for it, because the log would ignore requests in any
@@ -144,9 +135,8 @@ impl Terms {
     }
 
     /// If reads have waited for `REQUEST_INTERVAL`, asks the other voters to propose the cutoffs that they wait for.
-    /// The message exists from wire level 29.
     pub(crate) fn request_cutoffs(&mut self, cx: &mut RequestContext<'_>) {
-        if !self.are_reads_blocked(cx.hard_state) || cx.state.level().get() < LEVEL_29 {
+        if !self.are_reads_blocked(cx.hard_state) {
             return;
         }
         let since = self.awaited_since.get_or_insert(cx.now);
@@ -159,7 +149,7 @@ impl Terms {
                     cx.state,
                     cx.hard_state,
                     node,
-                    (PREFIX, &request),
+                    (CUTOFF_REQUEST_PREFIX, &request),
                     cx.output,
                 );
             }
@@ -221,10 +211,9 @@ impl Terms {
     pub(crate) fn has_cutoffs_to_propose(&mut self, cx: &RequestContext<'_>) -> bool {
         drop_reached_terms(&mut self.down_nodes, cx.hard_state);
         drop_reached_terms(&mut self.requested_by_voters, cx.hard_state);
-        let has_down_nodes = !self.down_nodes.is_empty() && cx.state.level().get() >= LEVEL_28;
         let has_cutoffs = self.are_reads_blocked(cx.hard_state)
             || !self.requested_by_voters.is_empty()
-            || has_down_nodes;
+            || !self.down_nodes.is_empty();
         has_cutoffs
             && cx.log.follows(cx.hard_state)
             && cx.log.learns_own_outcomes(cx.hard_state)

@@ -3,9 +3,14 @@
 use super::*;
 use crate::protocol::command::operation::Moment;
 use crate::protocol::model::config::Config;
+use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::ledger::Voter;
 
 /// A call of this size. It is not a valid task, and so counts as a write.
+fn author() -> Author {
+    Author::new(NodeId(1), Default::default())
+}
+
 fn call(bytes: usize) -> Call {
     Call::new(vec![0; bytes], Moment::default())
 }
@@ -86,13 +91,17 @@ fn requests_go_to_the_voter_whose_handshake_is_complete() {
 #[test]
 fn all_requests_of_a_large_message_are_resent_together() {
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
-    state.raise_level(crate::protocol::model::level::LEVEL_MAX);
     state.begin_epoch(crate::protocol::model::stamp::Epoch(1));
     let (mut forwarded, voters) = (in_flight::InFlight::default(), [NodeId(2), NodeId(3)]);
     let requests = Vec::from([100_000, 10].map(|bytes| (Requester::Internal, call(bytes))));
-    let sent = forwarded.send(state, Time::START, voters[0], None, requests);
-    let small =
-        forwarded.send(state, Time::START, voters[1], None, vec![(Requester::Internal, call(10))]);
+    let sent = forwarded.send(state, Time::START, voters[0], author(), requests);
+    let small = forwarded.send(
+        state,
+        Time::START,
+        voters[1],
+        author(),
+        vec![(Requester::Internal, call(10))],
+    );
     let [large, small] = [&sent, &small].map(|calls| calls[0].1.ticket.unwrap());
     // Large and small writes get tickets under separate sender ids. Otherwise the log would have to remember the ticket
     // of every small write that overtakes a slow large one. `oldest` is the first ticket that a sender id still waits
@@ -130,7 +139,7 @@ fn replies_to_one_run_of_reads_count_from_one_voter() {
     let read = Call::new(Operation::Keys(Keys::Size).encode(), Moment::default());
     let requests =
         Vec::from([1, 1, 1, 2].map(|run| (Requester::Internal, Call { run, ..read.clone() })));
-    let first_number = forwarded.send(state, Time::START, voters[0], None, requests)[0].0;
+    let first_number = forwarded.send(state, Time::START, voters[0], author(), requests)[0].0;
     let (peers, hard_state, log) = (&Peers::default(), &HardState::default(), &mut Log::default());
     let (now, output) = (Time::START, &mut Output::default());
     let cx = &RequestContext { state, peers, hard_state, log, now, output };

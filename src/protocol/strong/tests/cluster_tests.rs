@@ -13,7 +13,7 @@ use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{Config, Durability};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::{LEVEL_23, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_LATE_WRITES, LEVEL_MAX};
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::time::WallTime;
@@ -88,7 +88,7 @@ pub(super) struct Cluster {
     /// The start-up options of nodes that run like servers. The `Fleet` harness in `operator_tests` sets them. Other
     /// nodes skip the start-up procedure.
     pub(super) launches: BTreeMap<usize, Launch>,
-    /// `--wire-level` of the nodes that are started from now on.
+    /// The highest wire level of the nodes that are started from now on.
     pub(super) level: u8,
     /// Adjusts a node's configuration at each start.
     configure: Box<dyn Fn(&mut Config)>,
@@ -198,7 +198,7 @@ impl Cluster {
         }
         let (mut shard, append) = recovery.into_shard(config, seed as u32);
         self.disks[node].push(append.records);
-        shard.support_levels(Levels { max: self.level, ..Levels::BUILD });
+        shard.support_levels(Levels::simulated(self.level));
         let mut output = Output::default();
         if let Some(launch) = launch {
             shard.launch(self.now, launch, &mut output);
@@ -636,7 +636,7 @@ impl Cluster {
     /// Starts four members, of which three will vote, at wire level 23. That level cannot merge late writes.
     pub(super) fn at_level_23() -> Self {
         let mut cluster = Self::partly_started(4, 0, |config| config.voters = 3);
-        cluster.level = LEVEL_23;
+        cluster.level = LEVEL_LATE_WRITES - 1;
         (0..4).for_each(|node| cluster.start(node));
         cluster.converge_after(Duration::from_secs(1));
         cluster

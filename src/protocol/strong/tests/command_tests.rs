@@ -121,10 +121,6 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
     }
     restart_with_build(cluster, 2, "windows x86_64", 1);
     assert_eq!(cluster.run_command(2, script), Answer::Integer(2));
-    // Wire level 21 compares the platforms instead, which still differ.
-    assert!(
-        cluster.shard(0).roster().script_dialect_conflict(21).unwrap().contains("wire level 22")
-    );
 }
 
 /// A read of a key with a TTL goes through the log only shortly before the key expires. This holds at the primary, a

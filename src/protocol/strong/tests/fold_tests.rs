@@ -60,14 +60,6 @@ impl Fleet {
         assert!(all.iter().all(|it| it.counters().damage + it.counters().quarantined == 0));
     }
 
-    /// Raises a node that has never met a member to the latest wire level, as a server without peers does. Such a node
-    /// is otherwise at the oldest level, which has no folds.
-    fn raise_to_latest_level(&mut self, machine: usize) {
-        self.cluster.step(self.nodes[machine], |shard, _, _| {
-            shard.raise_wire_level(crate::protocol::model::level::LEVEL_MAX)
-        });
-    }
-
     /// Returns how many resyncs the running nodes have done since they started.
     pub(super) fn resyncs(&self) -> u64 {
         self.cluster.shards.iter().flatten().map(|it| it.counters().rebuilds).sum()
@@ -382,7 +374,6 @@ fn two_nodes_that_have_folded_alone_add_up_their_counts() {
     fleet.cluster.cut.push((0, 1));
     fleet.add(None);
     (0..18).for_each(|incarnation| fleet.restart_and_write(incarnation % 2));
-    (0..2).for_each(|it| fleet.raise_to_latest_level(it));
     fleet.cluster.advance(30 * SECOND);
     assert!(
         (0..2).all(|it| fleet.shard(it).vector().floor() > 0 && fleet.read_number(it, "n") == 9)
@@ -407,7 +398,6 @@ fn a_backup_brings_back_what_was_lost_before_a_fold() {
         fleet.crash(0);
         fleet.cluster.disks[0] = directory;
         fleet.start(0);
-        fleet.raise_to_latest_level(0);
         fleet.settle();
         assert!(fleet.shard(0).vector().floor() > 0);
         fleet.run_command(0, "del|kept");

@@ -6,7 +6,6 @@
 use super::operator_tests::Fleet;
 use super::*;
 use crate::protocol::lifecycle::rebuild::LONELY_MAX;
-use crate::protocol::model::level::{LEVEL_22, LEVEL_MAX};
 use crate::protocol::wire::record::Append;
 
 /// All voters resync in turn, before any of them follows the log again. No voter is left to send a state transfer, yet
@@ -138,12 +137,10 @@ fn a_damaged_directory_deletes_nothing() {
     assert_eq!([0, 2].map(|it| fleet.shard(it).store().keys_live()), [key_count; 2]);
 }
 
-/// A member returns with an offline write, after the others have removed it from the roster and folded its origin. At
-/// wire level 22 they reject the cells of a dropped origin, so the write merges only after an upgrade.
+/// A member returns with an offline write, after the others have removed it from the roster and folded its origin.
 #[test]
-fn the_write_of_a_dropped_origin_merges_only_after_the_upgrade() {
+fn the_write_of_a_dropped_origin_merges() {
     let mut fleet = Fleet::without_backlog(0);
-    fleet.cluster.level = LEVEL_22;
     (0..3).for_each(|_| fleet.add(None));
     fleet.restart_and_write(2);
     fleet.settle();
@@ -159,9 +156,6 @@ fn the_write_of_a_dropped_origin_merges_only_after_the_upgrade() {
     fleet.settle();
     fleet.start(2);
     fleet.cluster.advance(Duration::from_secs(30));
-    assert_eq!([0, 2].map(|it| fleet.read_number(it, "offline")), [0, 1]);
-    fleet.cluster.level = LEVEL_MAX;
-    (0..3).for_each(|it| fleet.restart(it, None));
     fleet.settle();
     // `n` was incremented by machine 2 and by the 12 visitors.
     assert_eq!(

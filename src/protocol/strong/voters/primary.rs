@@ -26,15 +26,11 @@ use super::voter_set::propose_voter_changes;
 use crate::msgpack;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_28;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, View};
 use crate::protocol::wire::event::Notice;
+use crate::protocol::wire::framing::COST_REPORT_PREFIX;
 use crate::protocol::wire::ledger::Voter;
-
-/// Marks a `CostReport` among the side messages. The consensus library's messages have this released prefix too, and
-/// `Head::of` tells them from a report by the next byte.
-const COST_REPORT_PREFIX: &[u8] = b"QP\x01";
 
 /// How often `PrimaryChoice::review` is due. A change of a link, a peer's cost or the preference makes it due at once.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -59,7 +55,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(240);
 /// A cost is reported again when it has changed by more than this and by more than a quarter.
 const COST_CHANGE_MIN: Duration = Duration::from_millis(1);
 
-/// Reports a voter's cost to another voter. The sender repeats it until a reply confirms it. Needs wire level 28.
+/// Reports a voter's cost to another voter. The sender repeats it until a reply confirms it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CostReport {
     /// The sender's cost.
@@ -184,8 +180,7 @@ impl PrimaryChoice {
             (self.backoff, self.next_campaign_at) = (Duration::ZERO, Time::START);
             return;
         };
-        // Below wire level 28 the peers cannot decode reports.
-        self.has_pending_work = cx.state.level().get() >= LEVEL_28 && !self.report_cost(cx, cost);
+        self.has_pending_work = !self.report_cost(cx, cost);
         let Some(primary) = cx.log.primary_node(cx.hard_state) else { return };
         let is_ranked_first =
             self.rank_voters(cx.view(), cx.now).first() == cx.hard_state.voter.as_ref();

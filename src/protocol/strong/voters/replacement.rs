@@ -21,7 +21,6 @@ use super::bootstrap::fresh_voter;
 use super::handshake::settled_voters;
 use super::voter_set::has_vacancy;
 use crate::protocol::model::integrity::Duty;
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::strong::context::{Context, View};
 use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::event::Notice;
@@ -90,13 +89,12 @@ impl Voters {
     }
 }
 
-/// Whether the cluster depends on its present voters, so that they cannot be replaced: in strong mode, during a switch,
-/// or below wire level 22, whose ledger cannot record a replacement.
+/// Whether the cluster depends on its present voters, so that they cannot be replaced: in strong mode, or during a
+/// switch.
 pub(crate) fn depends_on_present_voters(view: View<'_>) -> bool {
     view.hard_state.is_strong_mode()
         || view.hard_state.ledger.phase != Phase::Settled
         || view.is_fenced()
-        || view.state.level().get() < LEVEL_22
 }
 
 /// Whether the voters have no quorum, and this member could begin a new group.

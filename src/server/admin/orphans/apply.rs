@@ -17,7 +17,6 @@ use crate::protocol::command::operation::Answer;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::cell::{Key, WRITE_BYTES_MAX};
 use crate::protocol::model::database::Database;
-use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::strong::Orphan;
 use crate::protocol::strong::orphans::{BATCH_BYTES, is_too_large, orphaned_key};
 use crate::server::admin::Admin;
@@ -32,8 +31,6 @@ pub(crate) struct Apply {
     admin: Arc<Admin>,
     /// Whether orphans also replace newer writes.
     overwrites: bool,
-    /// The cluster's wire level.
-    level: u8,
     /// The replicas whose orphans are still to be applied. They are taken from the end.
     replicas: Vec<Arc<Replica>>,
     /// The last key that was tried at the current replica.
@@ -62,34 +59,14 @@ pub(crate) struct Summary {
     error: Option<String>,
 }
 
-/// The cluster's wire level is too low, so some member may not be able to decode the command that applies orphans.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "applying orphans needs wire level {LEVEL_22}, and the cluster uses {0}; nothing was changed. \
-     Run 0.3.0 or later without --wire-level on every member, or retire those that are gone"
-)]
-pub(crate) struct LevelTooLow(u8);
-
 /// A key and its orphans. The list is empty if they are too large for one write.
 type KeyOrphans = (Key, Vec<Orphan>);
 
 impl Apply {
-    /// With `overwrites`, orphans also replace newer writes. Fails below wire level 22, which added `Step::Adopt`.
-    pub(crate) fn new(admin: &Arc<Admin>, overwrites: bool) -> Result<Self, LevelTooLow> {
-        let level = admin.replicas.home.lock().shard().wire_level();
-        if level < LEVEL_22 {
-            return Err(LevelTooLow(level));
-        }
+    /// With `overwrites`, orphans also replace newer writes.
+    pub(crate) fn new(admin: &Arc<Admin>, overwrites: bool) -> Self {
         let (admin, replicas) = (Arc::clone(admin), admin.replicas.data());
-        Ok(Self {
-            admin,
-            overwrites,
-            level,
-            replicas,
-            last_key: None,
-            applied_count: 0,
-            error: None,
-        })
+        Self { admin, overwrites, replicas, last_key: None, applied_count: 0, error: None }
     }
 
     /// Applies the next batch and returns the keys that it skipped, or `None` at the end.
@@ -177,7 +154,7 @@ impl Apply {
         if batch.iter().any(|(_, orphans)| orphans.is_empty()) {
             return Ok(None);
         }
-        let keys = batch.iter().map(|(key, orphans)| orphaned_key(key, orphans, self.level));
+        let keys = batch.iter().map(|(key, orphans)| orphaned_key(key, orphans));
         let step = Step::Adopt { keys: keys.collect(), overwrites: self.overwrites };
         let task = Task::new(Context::default(), step);
         match self.admin.requests.submit(Client::default(), &task).await.into_checked_answer() {

@@ -209,8 +209,8 @@ fn trouble_notice(
         }
         Trouble::LostVoters => (
             NoticeKind::UnderReplicated,
-            "most voters are gone, which blocks strong mode. New ones are chosen within seconds \
-             once no node runs 0.2.0; otherwise run `quorumor recover`"
+            "most voters are gone, which blocks strong mode. New ones are chosen within seconds; \
+             if not, run `quorumor recover`"
                 .to_owned(),
         ),
         Trouble::AwaitingVoter => {

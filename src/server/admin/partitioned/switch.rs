@@ -66,7 +66,7 @@ impl Partitioned {
         } else if order.dry_run {
             return report(Switched::Already { epoch: last_epoch(overview.table()) });
         }
-        let begin = |table: &mut Table| switching::begin(table, order, overview.level);
+        let begin = |table: &mut Table| switching::begin(table, order);
         let version = match self.partition.edit(begin).await {
             Ok((None, version)) => version,
             // There is nothing to begin: the mode is active already, or another switch must finish first.

@@ -7,7 +7,7 @@
 //! error that contains "steps" means that the script exceeded its work limit.
 
 use super::*;
-use crate::protocol::model::level::LEVEL_22;
+use crate::protocol::model::level::LEVEL_METERED_SCRIPTS;
 
 /// A script prefix that forces an exact pass. It creates a long string of zero bytes, which is so slow to compare that
 /// the estimate becomes too high.
@@ -236,7 +236,10 @@ fn a_chain_of_metatables_is_charged() {
     ] {
         Replica::new(Mode::Strong).assert_fails(&lookups(90, link), "steps");
         assert_eq!(Replica::new(Mode::Strong).eval(&lookups(5, link)), Answer::Integer(1));
-        assert_eq!(Replica::at_level(LEVEL_22).eval(&lookups(90, link)), Answer::Integer(1));
+        assert_eq!(
+            Replica::at_level(LEVEL_METERED_SCRIPTS).eval(&lookups(90, link)),
+            Answer::Integer(1)
+        );
     }
     let objects = "local base = {x = 1} for _ = 1, 5e4 do local _ = setmetatable({}, {__index = base}).x end return 1";
     assert_eq!(Replica::new(Mode::Strong).eval(objects), Answer::Integer(1));
@@ -259,7 +262,7 @@ fn sampling_tables_changes_no_result() {
     ] {
         assert_eq!(
             Replica::new(Mode::Strong).eval(script),
-            Replica::at_level(LEVEL_22).eval(script),
+            Replica::at_level(LEVEL_METERED_SCRIPTS).eval(script),
             "{script}"
         );
     }

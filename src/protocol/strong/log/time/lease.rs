@@ -1,4 +1,4 @@
-//! Chooses the *start* of a relative TTL: the wall time from which the TTL counts. From wire level 28, the voter that
+//! Chooses the *start* of a relative TTL: the wall time from which the TTL counts. The voter that
 //! proposes a log entry puts this start into the entry.
 //!
 //! Keys expire by the log's time, which comes from lower bounds of the voters' clocks (`clock`). The log's time lags
@@ -21,8 +21,7 @@
 //! voters discard each of its calls that would set a TTL (`applier`).
 //!
 //! A reading may be seconds old, so the proposer adds the time that has passed since on its own monotonic clock. If its
-//! virtual machine was paused meanwhile, that clock has missed the pause, and the start is too early. From wire level
-//! 29, the proposer therefore checks the start against new readings before it replies to the client
+//! virtual machine was paused meanwhile, that clock has missed the pause, and the start is too early. The proposer therefore checks the start against new readings before it replies to the client
 //! (`requests::leases`).
 
 use std::cmp;

@@ -1,5 +1,4 @@
-//! Reads the other voters' clocks by request and reply, which gives a lower and an upper bound for each. These messages
-//! exist from wire level 28.
+//! Reads the other voters' clocks by request and reply, which gives a lower and an upper bound for each.
 //!
 //! A request or its reply is a `ClockProbe`, and the result is a `Reading`. The other voter reads its clock at an
 //! unknown moment of the round trip. For example, A sends a request when its clock shows 1000 ms, and gets B's reply
@@ -10,7 +9,7 @@
 //! they differ by at most the allowed skew, `SKEW_MILLISECONDS_MAX`.
 //!
 //! A voter requests readings when it has to choose the time from which a TTL counts (`lease`), and when some clock
-//! seems to have been set. From level 29, a request and its reply can also be piggybacked on the next consensus
+//! seems to have been set. A request and its reply can also be piggybacked on the next consensus
 //! message, and then cost no message of their own.
 //!
 //! A voter that is down gives no readings, so its clock is estimated from its last known offset. Suppose that A and B
@@ -28,15 +27,12 @@ use super::clock::{CLOCK_JUMP_MILLISECONDS_MIN, extrapolate};
 use crate::msgpack;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_28;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::framing::CLOCK_PROBE_PREFIX;
 use crate::protocol::wire::hard_state::HardState;
-
-/// Distinguishes a probe from the consensus library's messages.
-pub(crate) const PROBE_PREFIX: &[u8] = b"QT\x01";
 
 /// How long a reading stays valid. Two clocks drift apart by about 1 ms in that time.
 const READING_LIFETIME: Duration = Duration::from_secs(10);
@@ -58,8 +54,8 @@ pub(crate) struct ClockProbe {
     requester_wall: WallTime,
     /// The replying voter's wall clock. `None` in a request.
     reading: Option<WallTime>,
-    /// In a request, `Some` allows the voter to delay its reply until its next consensus message, which is possible
-    /// from wire level 29. In the reply, it says how long the voter has delayed it.
+    /// In a request, `Some` allows the voter to delay its reply until its next consensus message.
+    /// In the reply, it says how long the voter has delayed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     held: Option<Duration>,
 }
@@ -99,7 +95,7 @@ pub(super) struct Readings {
 
 impl ClockProbe {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        msgpack::decode(bytes.strip_prefix(PROBE_PREFIX)?).ok()
+        msgpack::decode(bytes.strip_prefix(CLOCK_PROBE_PREFIX)?).ok()
     }
 
     fn request(by: u64, state: &Replicated, reply_delay: Option<Duration>) -> Self {
@@ -318,7 +314,6 @@ impl Log {
             |node| self.time.readings.of(node).is_some_and(|it| it.requested_at >= since);
         if !hard_state.is_strong_mode()
             || !hard_state.has_voter_id()
-            || state.level().get() < LEVEL_28
             || state.now().since(since) > READING_LIFETIME
             || linked_voters(peers, hard_state).all(has_new_reading)
         {
@@ -344,9 +339,13 @@ impl Log {
             let reply = ClockProbe { reading: Some(state.wall()), ..probe };
             return match probe.held {
                 Some(_) => _ = self.time.readings.waiting_replies.insert(peer, (reply, now)),
-                None => {
-                    self.send_side_message(state, hard_state, peer, (PROBE_PREFIX, &reply), output)
-                }
+                None => self.send_side_message(
+                    state,
+                    hard_state,
+                    peer,
+                    (CLOCK_PROBE_PREFIX, &reply),
+                    output,
+                ),
             };
         };
         // Ignore a reply to an earlier incarnation of this voter, and one from a voter without a clock.
@@ -379,7 +378,7 @@ impl Log {
         let Some(by) = self.incarnation() else { return };
         self.time.readings.waiting_requests.remove(&node);
         let request = ClockProbe::request(by, state, None);
-        self.send_side_message(state, hard_state, node, (PROBE_PREFIX, &request), output);
+        self.send_side_message(state, hard_state, node, (CLOCK_PROBE_PREFIX, &request), output);
     }
 }
 
