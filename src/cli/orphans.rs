@@ -226,7 +226,7 @@ mod tests {
             format!("{prefix} \"k\" \"a \\\"b\\\"\"\n")
         );
         let bytes = serde_json::json!({"base64": "/wA="});
-        assert_eq!(orphan(bytes, Value::Null), format!("{prefix} \"\\xff\\x00\"\n"));
+        assert_eq!(orphan(bytes, Value::Null), format!("{prefix} \"\\xff\\0\"\n"));
         let (long, shown) = ("é".repeat(300), "é".repeat(SHOWN_BYTES_MAX / 2));
         assert_eq!(
             orphan("k".into(), long.into()),

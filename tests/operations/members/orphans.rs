@@ -25,14 +25,14 @@ fn orphaned(flags: &[&str], shared: &str, alone: impl FnOnce(&NodeProcess)) -> F
     left_out(&[flags, &[OLD_LEVEL]].concat(), shared, alone)
 }
 
-/// Restarts the nodes without [`OLD_LEVEL`].
+/// Stops all nodes, and starts them without [`OLD_LEVEL`].
 fn upgrade(fleet: &mut Fleet) {
+    fleet.nodes.iter_mut().for_each(NodeProcess::end);
     for node in &mut fleet.nodes {
-        node.end();
         node.remove_argument(OLD_LEVEL);
         node.start_again(&[]);
-        node.await_ready();
     }
+    fleet.await_ready();
     fleet.nodes.iter().for_each(await_highest_level);
     fleet.await_serving();
 }

@@ -4,7 +4,7 @@
 use tempfile::TempDir;
 
 use crate::common::fixtures::unpacked;
-use crate::common::fleet::{await_highest_level, await_mode, command, run};
+use crate::common::fleet::{await_highest_level, await_mode, run, switch};
 use crate::common::{NodeProcess, eventually};
 
 /// Three members, of which the last returns after the others.
@@ -50,8 +50,8 @@ impl Stopped {
         self.nodes.iter().for_each(await_highest_level);
         run(&self.nodes[0], &["status", "--wait-converged=30s"]);
         for node in &self.nodes {
-            let (status, log) = (node.status(), node.output());
-            assert!(status["counters"]["damage"] == 0 && !log.contains("resync"), "{log}");
+            let status = node.status();
+            assert!(status["damage"] == 0 && status["rebuilds"] == 0, "{status}");
             assert_eq!(status["strong"]["orphans"], 0);
         }
     }
@@ -95,8 +95,7 @@ fn a_voter_replays_the_log_of_0_5_0() {
 fn an_absent_member_of_0_2_0_merges_its_writes(mode: &str) {
     let mut cluster = Stopped::start("0.2.0", "away", "eventual");
     if mode == "strong" {
-        let switch = || command(&cluster.nodes[0], &["mode", "strong", "--without=away-2"]);
-        eventually("the switch", || switch().status.success().then_some(()));
+        switch(&cluster.nodes[0], &["strong", "--without=away-2"]);
     }
     assert_eq!(cluster.ask(0, "INCRBY visits 10"), "110");
     assert_eq!(cluster.ask(0, "HSET hash b 2"), "1");

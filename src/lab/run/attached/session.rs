@@ -335,6 +335,7 @@ mod tests {
                 self.linked_at.get(member as usize).is_none_or(|linked_at| *linked_at <= now)
             };
             let response = match request {
+                Request::Probe(_, Command::Level) => Response::Probe(Ok(Outcome::Level(LEVEL_MIN))),
                 Request::Probe(..) => Response::Probe(Ok(Outcome::Described(Description {
                     mode: Mode::Eventual,
                     epoch: 0,

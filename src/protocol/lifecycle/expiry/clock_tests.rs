@@ -8,17 +8,13 @@ use crate::protocol::shard::InjectedBug;
 
 const HOUR_MILLIS: u64 = 3_600_000;
 
-/// Right after all clocks have jumped, a node in eventual mode knows only of its own jump, and refuses. The write must
-/// then succeed as soon as the others have reported theirs.
+/// Right after all clocks have jumped, a node in eventual mode knows only of its own jump, and would refuse. The write
+/// must succeed as soon as the others have reported theirs.
 fn set_with_ttl(cluster: &mut Cluster, node: usize, key: &str, seconds: i64) {
     let expiry = Expiry::Ends(Ends::After(1_000 * seconds));
-    let mut answer = cluster.execute(node, Operation::set(key, "v", expiry));
-    if matches!(&answer, Answer::Misread(text) if text.starts_with(b"CLOCKSKEW")) {
-        (0..cluster.shards.len()).for_each(|node| cluster.wake(node));
-        cluster.deliver();
-        answer = cluster.execute(node, Operation::set(key, "v", expiry));
-    }
-    assert_eq!(answer, Answer::Ok);
+    (0..cluster.shards.len()).for_each(|node| cluster.wake(node));
+    cluster.deliver();
+    assert_eq!(cluster.execute(node, Operation::set(key, "v", expiry)), Answer::Ok);
 }
 
 fn exists(cluster: &mut Cluster, node: usize, key: &str) -> bool {
