@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use toml_writer::{ToTomlValue, TomlStringBuilder};
+
 use crate::lab::format::{number, short, wrapped};
 use crate::lab::results::network::{Member, Network, Path, lower_median, median};
 use crate::lab::results::statistics::milliseconds;
@@ -219,9 +221,9 @@ impl Network {
     }
 }
 
-/// Quotes a TOML string. JSON's escapes are valid in TOML.
+/// Quotes a TOML string.
 fn quoted(text: &str) -> String {
-    serde_json::Value::from(printable(text)).to_string()
+    TomlStringBuilder::new(&printable(text)).as_basic().to_toml_value()
 }
 
 fn toml_group_name(index: usize) -> String {

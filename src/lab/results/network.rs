@@ -80,9 +80,7 @@ pub(in crate::lab) fn median(numbers: impl IntoIterator<Item = f64>) -> Option<f
 
 /// Like `median`, but of two middle numbers it returns the lower.
 pub(in crate::lab) fn lower_median(numbers: impl IntoIterator<Item = f64>) -> Option<f64> {
-    let mut numbers = Vec::from_iter(numbers);
-    numbers.sort_by(f64::total_cmp);
-    numbers.get(numbers.len().saturating_sub(1) / 2).copied()
+    super::statistics::percentile(numbers, 50)
 }
 
 /// Whether the round trip `one_ms` is significantly longer than `other_ms`.

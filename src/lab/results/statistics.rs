@@ -206,10 +206,17 @@ pub fn milliseconds(duration: Duration) -> f64 {
 }
 
 /// The position (from 0) of the percentile `percent` among `count` sorted samples.
-pub(super) fn nearest_rank(count: usize, percent: u32) -> Option<usize> {
+fn nearest_rank(count: usize, percent: u32) -> Option<usize> {
     assert!(percent <= 100, "a percentile must be at most 100");
     let rank = (count as u128 * u128::from(percent)).div_ceil(100).max(1);
     (count > 0).then(|| usize::try_from(rank).expect("at most count") - 1)
+}
+
+/// Returns a percentile of `numbers` by nearest rank, or `None` if there are none.
+pub(super) fn percentile(numbers: impl IntoIterator<Item = f64>, percent: u32) -> Option<f64> {
+    let mut numbers = Vec::from_iter(numbers);
+    let rank = nearest_rank(numbers.len(), percent)?;
+    Some(*numbers.select_nth_unstable_by(rank, f64::total_cmp).1)
 }
 
 /// The usual median; not reached as soon as one of the middle two was not.

@@ -36,6 +36,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::lab::results::statistics;
 use crate::protocol::gossip::INLINE_RANGES_MAX;
 use crate::protocol::model::config::Strategy;
 
@@ -120,14 +121,14 @@ impl Model {
             let timer_phases = self.draw_phases(&mut rng);
             let mut of_run: Vec<f64> =
                 (0..writes).map(|_| latest(&self.arrivals(&timer_phases, &mut rng))).collect();
-            medians.push(percentile(&mut of_run, 50));
+            medians.push(percentile(&of_run, 50));
             pooled.append(&mut of_run);
         }
         RoundsExpected {
-            p50: percentile(&mut pooled, 50),
-            p99: percentile(&mut pooled, 99),
-            run_p50_low: percentile(&mut medians, 5),
-            run_p50_high: percentile(&mut medians, 95),
+            p50: percentile(&pooled, 50),
+            p99: percentile(&pooled, 99),
+            run_p50_low: percentile(&medians, 5),
+            run_p50_high: percentile(&medians, 95),
             closed_form: self.closed_form(),
         }
     }
@@ -143,7 +144,7 @@ impl Model {
                     .filter(|at| *at > 0.0),
             );
         }
-        (1..=100).map(|percent| percentile(&mut all, percent)).collect()
+        (1..=100).map(|percent| percentile(&all, percent)).collect()
     }
 
     /// Returns how many clusters to simulate.
@@ -316,10 +317,9 @@ fn other_than(node: usize, nodes: usize, rng: &mut fastrand::Rng) -> usize {
     partner + usize::from(partner >= node)
 }
 
-/// Returns the percentile of a non-empty slice, by nearest rank.
-fn percentile(numbers: &mut [f64], percent: u32) -> f64 {
-    numbers.sort_unstable_by(f64::total_cmp);
-    numbers[super::statistics::nearest_rank(numbers.len(), percent).expect("there are numbers")]
+/// Returns a percentile of the simulated times, of which there is at least one.
+fn percentile(times: &[f64], percent: u32) -> f64 {
+    statistics::percentile(times.iter().copied(), percent).expect("there are times")
 }
 
 #[cfg(test)]

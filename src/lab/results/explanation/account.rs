@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::Evidence;
 use super::cause::Cause;
 use super::flight::Flights;
 use super::path::Followed;
-use super::{Evidence, quantile};
 use crate::lab::results::result::rounded;
+use crate::lab::results::statistics::percentile;
 
 /// The share of the writes that counts as typical, or as the slowest.
 const TYPICAL_SHARE: f64 = 0.2;
@@ -104,15 +105,15 @@ impl Account {
             (times.p50?, Vec::from_iter(evidence.peers.iter().map(|it| it.name.clone())));
         let typical = nearest(writes, median_ms, TYPICAL_SHARE);
         let slowest = times.p99.map(|ms| shares(&nearest(writes, ms, SLOWEST_SHARE), ms, &peers));
-        let hops = quantile(typical.iter().map(|it| it.critical().hops as f64), 0.5);
-        let copies = quantile(typical.iter().map(|it| copies_in_turn(it) as f64), 0.5);
+        let hops = percentile(typical.iter().map(|it| it.critical().hops as f64), 50);
+        let copies = percentile(typical.iter().map(|it| copies_in_turn(it) as f64), 50);
         let mut cells = vec![vec![Vec::new(); peers.len()]; peers.len()];
         for write in writes {
             write.paths.iter().for_each(|path| cells[write.writer][path.peer].push(path.ms));
         }
         let row = |row: Vec<Vec<f64>>| {
             row.into_iter()
-                .map(|it| quantile(it, 0.5).filter(|it| it.is_finite()).map(rounded))
+                .map(|it| percentile(it, 50).filter(|it| it.is_finite()).map(rounded))
                 .collect()
         };
         Some(Self {

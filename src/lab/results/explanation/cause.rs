@@ -13,8 +13,8 @@ use super::account::Part;
 use super::flight::{Flights, OVERFLOW_MS};
 use super::path::{Followed, Segment};
 use super::ports::{DOWNLINK, FLIGHTS_MIN, UPLINK};
-use super::quantile;
 use crate::lab::results::result::rounded;
+use crate::lab::results::statistics::percentile;
 
 /// Without its causes, the median must be shorter by this fraction, or else the p99 by that one.
 const MEDIAN_GAIN_MIN: f64 = 0.4;
@@ -110,14 +110,16 @@ impl Cause {
                 )
             }))
         }));
-        let time_without = |removed: &[bool], fraction| {
+        // The median time of all writes, or else the p99 of those that finished.
+        let time_without = |removed: &[bool], is_median: bool| {
             let saved = |it: &Savings| {
                 it.iter().filter(|it| removed[it.0]).map(|it| it.1).fold(0.0, f64::max)
             };
             let time =
                 |(ms, segments): &(f64, Vec<Savings>)| ms - segments.iter().map(saved).sum::<f64>();
             let times = table.iter().map(|paths| paths.iter().map(time).fold(0.0, f64::max));
-            quantile(times, fraction).unwrap_or(0.0)
+            let times = times.filter(|ms| is_median || ms.is_finite());
+            percentile(times, if is_median { 50 } else { 99 }).unwrap_or(0.0)
         };
         // Those that explain the least time are tried first, so that one narrow uplink is preferred to its receivers.
         let mut weights = Vec::from_iter((0..suspects.len()).map(|index| (index, 0.0)));
@@ -125,13 +127,11 @@ impl Cause {
             weights[*index].1 += ms;
         }
         weights.sort_by(|one, other| one.1.total_cmp(&other.1));
-        let finished = writes.iter().filter(|it| it.critical().ms.is_finite()).count();
-        let tail = 0.99 * finished as f64 / writes.len() as f64;
         let is_only_distance = suspects.iter().all(|it| it.kind == CauseKind::Distance);
         let median_gain_min = if is_only_distance { DISTANCE_GAIN_MIN } else { MEDIAN_GAIN_MIN };
-        for (fraction, gain_min) in [(0.5, median_gain_min), (tail, TAIL_GAIN_MIN)] {
-            let whole_ms = time_without(&vec![false; suspects.len()], fraction);
-            let gain = |removed: &[bool]| 1.0 - time_without(removed, fraction) / whole_ms;
+        for (is_median, gain_min) in [(true, median_gain_min), (false, TAIL_GAIN_MIN)] {
+            let whole_ms = time_without(&vec![false; suspects.len()], is_median);
+            let gain = |removed: &[bool]| 1.0 - time_without(removed, is_median) / whole_ms;
             let mut removed = vec![true; suspects.len()];
             let needed_gain = gain_min.max(NEEDED_GAIN * gain(&removed));
             if gain(&removed) >= needed_gain {
@@ -141,14 +141,14 @@ impl Cause {
                 }
                 for (index, suspect) in suspects.iter().enumerate() {
                     let alone = Vec::from_iter((0..suspects.len()).map(|it| it == index));
-                    removed[index] |= fraction == 0.5
+                    removed[index] |= is_median
                         && (gain(&alone) >= ALONE_GAIN_MIN
                             || suspect.share_of(typical) >= TYPICAL_SHARE_MIN)
                         && !suspects.iter().any(|other| suspect.follows_from(other));
                 }
                 let named =
                     weights.iter().rev().filter(|it| removed[it.0]).map(|it| suspects[it.0]);
-                return Self::of(named.collect(), fraction == 0.5, flights, writes);
+                return Self::of(named.collect(), is_median, flights, writes);
             }
         }
         Vec::new()
@@ -170,7 +170,7 @@ impl Cause {
                 .rfind(|it| it.peer != write.writer && !is_named(it.peer))
                 .map(|it| it.ms)
         });
-        let others_ms = quantile(among_others, 0.5).map(rounded);
+        let others_ms = percentile(among_others, 50).map(rounded);
         let is_alike = |a: &Suspect, b: &Suspect| a.kind == b.kind && a.kind != CauseKind::Link;
         let cause = |group: Vec<Suspect>| {
             let ends = group.iter().flat_map(|it| it.ends).flatten();
@@ -178,7 +178,7 @@ impl Cause {
                 Vec::from_iter(ends.map(|it| flights.conversation.peers[it].name.clone()));
             peers.sort();
             peers.dedup();
-            let value = rounded(quantile(group.iter().map(|it| it.value), 0.5).unwrap_or(0.0));
+            let value = rounded(percentile(group.iter().map(|it| it.value), 50).unwrap_or(0.0));
             let others_ms = others_ms.filter(|_| !peers.is_empty());
             Self { kind: group[0].kind, peers, value, slows_median, others_ms }
         };
@@ -254,7 +254,7 @@ fn suspects(flights: &Flights<'_>) -> Vec<Suspect> {
         suspects.extend(narrow.map(|(peer, port)| Suspect::at(kind, peer, port.wait_ms, 0.0)));
     }
     let syncs = flights.syncs.iter().map(|it| {
-        quantile(it.iter().map(|it| it.end - it.start), 0.5).filter(|_| it.len() >= FLIGHTS_MIN)
+        percentile(it.iter().map(|it| it.end - it.start), 50).filter(|_| it.len() >= FLIGHTS_MIN)
     });
     let disks = differing(syncs, DIFFERS_MS).into_iter();
     suspects
@@ -276,7 +276,7 @@ fn differing(
     figures: impl Iterator<Item = Option<f64>> + Clone,
     margin: f64,
 ) -> Vec<(usize, f64, f64)> {
-    let usual = quantile(figures.clone().flatten(), 0.5).unwrap_or(0.0);
+    let usual = percentile(figures.clone().flatten(), 50).unwrap_or(0.0);
     let known = figures.enumerate().filter_map(|(peer, figure)| Some((peer, figure?, usual)));
     known.filter(|(_, figure, _)| *figure > (DIFFERS_FACTOR * usual).max(usual + margin)).collect()
 }
@@ -285,18 +285,18 @@ fn differing(
 /// judged by its shortest delay, which a busy machine does not raise.
 fn far_peers_and_links(flights: &Flights<'_>) -> Vec<Suspect> {
     let of_peer = |peer: usize| flights.delays.range((peer, 0)..(peer + 1, 0)).map(|(_, it)| it);
-    let usual = quantile(flights.delays.values().map(|it| it.median), 0.0).unwrap_or(0.0);
+    let usual = percentile(flights.delays.values().map(|it| it.median), 0).unwrap_or(0.0);
     let differs = |ms: f64| ms > (DIFFERS_FACTOR * usual).max(usual + DIFFERS_MS);
     let count = flights.conversation.peers.len();
-    let far_by = |fraction| {
+    let far_by = |percent| {
         let is_far = |peer: &usize| {
-            quantile(of_peer(*peer).map(|it| it.shortest), fraction).is_some_and(differs)
+            percentile(of_peer(*peer).map(|it| it.shortest), percent).is_some_and(differs)
         };
         Vec::from_iter((0..count).filter(is_far))
     };
-    let far = Some(far_by(0.5)).filter(|it| 2 * it.len() < count).unwrap_or_else(|| far_by(0.0));
+    let far = Some(far_by(50)).filter(|it| 2 * it.len() < count).unwrap_or_else(|| far_by(0));
     let far = BTreeMap::from_iter(far.into_iter().filter_map(|peer| {
-        let ms = quantile(of_peer(peer).map(|it| it.median), 0.5)?;
+        let ms = percentile(of_peer(peer).map(|it| it.median), 50)?;
         Some((peer, Suspect::at(CauseKind::Distance, peer, ms, usual / ms)))
     }));
     let links = flights.delays.iter().filter(|((one, other), delay)| {

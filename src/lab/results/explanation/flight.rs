@@ -11,8 +11,9 @@ use std::ops::Range;
 
 use super::pairing::{Conversation, Message, Place};
 use super::ports::{DOWNLINK, UPLINK};
-use super::{Evidence, ports, quantile};
+use super::{Evidence, ports};
 use crate::lab::results::statistics::milliseconds;
+use crate::lab::results::statistics::percentile;
 use crate::protocol::shard::narration::recording::Note;
 use crate::protocol::transfer::{MessageSplitter, VALUE_BYTES_MIN};
 
@@ -237,14 +238,14 @@ impl<'a> Flights<'a> {
                 }
             }
         }
-        let are_delayed = |excesses: Option<&Vec<f64>>, fraction| {
+        let are_delayed = |excesses: Option<&Vec<f64>>, percent| {
             let excesses = excesses.filter(|it| it.len() >= ports::FLIGHTS_MIN);
-            excesses.is_some_and(|it| quantile(it.iter().copied(), fraction) > Some(OVERFLOW_MS))
+            excesses.is_some_and(|it| percentile(it.iter().copied(), percent) > Some(OVERFLOW_MS))
         };
         for (&(from, to), losses) in &mut self.losses {
             let ports = [(UPLINK, from), (DOWNLINK, to)];
-            if are_delayed(by_link.get(&(from, to)), 0.1)
-                || ports.iter().any(|it| are_delayed(by_port.get(it), 0.3))
+            if are_delayed(by_link.get(&(from, to)), 10)
+                || ports.iter().any(|it| are_delayed(by_port.get(it), 30))
             {
                 losses.lost = 0.0;
             }
@@ -282,10 +283,10 @@ pub(super) fn overlapping<'a>(times: &'a [Range<f64>], span: &Range<f64>) -> &'a
 fn delays(evidence: &Evidence<'_>) -> BTreeMap<(usize, usize), Delay> {
     let index = |number| evidence.peers.iter().position(|it| it.number == number);
     let both_ways = evidence.pings.iter().filter_map(|([one, other], round_trips)| {
-        let at = |fraction| quantile(round_trips.iter().map(|it| 1e3 * it.as_secs_f64()), fraction);
-        let shortest = at(0.0)? / 2.0;
+        let at = |percent| percentile(round_trips.iter().map(|it| 1e3 * it.as_secs_f64()), percent);
+        let shortest = at(0)? / 2.0;
         // All of a slow ping's extra time may have been in one direction.
-        let delay = Delay { shortest, median: at(0.5)? / 2.0, longest: at(0.9)? - shortest };
+        let delay = Delay { shortest, median: at(50)? / 2.0, longest: at(90)? - shortest };
         let (one, other) = (index(*one)?, index(*other)?);
         Some([((one, other), delay), ((other, one), delay)])
     });

@@ -122,10 +122,3 @@ impl Explanation {
         Some(&write.peers.get(write.primary?)?.name)
     }
 }
-
-/// Returns the number that this fraction of the `numbers` does not exceed, by nearest rank.
-fn quantile(numbers: impl IntoIterator<Item = f64>, fraction: f64) -> Option<f64> {
-    let mut numbers = Vec::from_iter(numbers);
-    let rank = ((fraction * numbers.len() as f64).ceil() as usize).saturating_sub(1);
-    (rank < numbers.len()).then(|| *numbers.select_nth_unstable_by(rank, f64::total_cmp).1)
-}

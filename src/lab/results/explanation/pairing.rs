@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
-use super::quantile;
 use crate::lab::results::statistics::milliseconds;
+use crate::lab::results::statistics::percentile;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::shard::narration::Kind;
 use crate::protocol::shard::narration::recording::{Note, Timeline};
@@ -170,13 +170,13 @@ impl<'a> Conversation<'a> {
             let ms = self.time(*received) - self.time(*sent);
             by_link.entry((sent.0, received.0)).or_default().push(ms);
         }
-        let without_earliest = |fraction| {
+        let without_earliest = |percent| {
             let times = by_link
                 .iter()
-                .filter_map(|(link, ms)| Some((*link, quantile(ms.iter().copied(), fraction)?)));
+                .filter_map(|(link, ms)| Some((*link, percentile(ms.iter().copied(), percent)?)));
             least_shifts(&times.collect(), self.peers.len())
         };
-        if let Some(shifts) = [0.0, 0.1, 0.5].into_iter().find_map(without_earliest) {
+        if let Some(shifts) = [0, 10, 50].into_iter().find_map(without_earliest) {
             self.shifts = shifts;
         }
     }

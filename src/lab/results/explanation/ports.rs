@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 
 use super::flight::Flight;
-use super::quantile;
+use crate::lab::results::statistics::percentile;
 
 /// The fewest flights by which a port or a link is judged.
 pub(super) const FLIGHTS_MIN: usize = 3;
 
 /// A narrow port slows all of its links, so it is judged by the faster ones. But a port may let a short burst pass at
 /// once, which is always the first link's copy.
-const FAST_LINKS_SHARE: f64 = 0.3;
+const FAST_LINKS_PERCENTILE: u32 = 30;
 
 /// A port's rate explains a wait of up to this many times what it predicts.
 const RATE_TOLERANCE: f64 = 1.5;
@@ -92,7 +92,7 @@ impl Queues {
 impl Link {
     fn of(flights: &[&Flight], queues: &Queues) -> Option<Self> {
         let median = |figure: &dyn Fn(&Flight) -> f64| {
-            quantile(flights.iter().map(|it| figure(it)), 0.5).unwrap_or(0.0)
+            percentile(flights.iter().map(|it| figure(it)), 50).unwrap_or(0.0)
         };
         let rate = |wait: fn(&Flight) -> f64| {
             [UPLINK, DOWNLINK].map(|side| median(&|it| wait(it) / queues.bytes_passed(it, side)))
@@ -120,7 +120,10 @@ impl Ports {
             Vec::from_iter(links.iter().filter(|it| it.ends[side] == peer))
         };
         let rate = |side: usize, peer| {
-            quantile(links_of(side, peer).iter().map(|it| it.ms_per_byte[side]), FAST_LINKS_SHARE)
+            percentile(
+                links_of(side, peer).iter().map(|it| it.ms_per_byte[side]),
+                FAST_LINKS_PERCENTILE,
+            )
         };
         let port = |side: usize, peer: usize| {
             let (own, other, ms_per_byte) =
@@ -137,19 +140,19 @@ impl Ports {
             // Backups exchange values only with the primary, so their ports could explain all that its port does. But it
             // would be a coincidence if they had one rate, or if their rates looked like copies that are sent in turn.
             let wait =
-                |fraction| quantile(agreeing.iter().map(|it| it.wait_ms), fraction).unwrap_or(0.0);
+                |percent| percentile(agreeing.iter().map(|it| it.wait_ms), percent).unwrap_or(0.0);
             let is_hub =
                 agreeing.iter().filter(|it| links_of(other, it.ends[other]).len() == 1).count() > 1
                     && 2 * agreeing.len() > own.len()
                     && (agreeing.len() > 2
-                        || side == UPLINK && RATE_TOLERANCE * wait(0.0) < wait(1.0));
+                        || side == UPLINK && RATE_TOLERANCE * wait(0) < wait(100));
             (flights.len() >= FLIGHTS_MIN).then_some(Port {
                 ms_per_byte,
-                ms_per_byte_max: quantile(
+                ms_per_byte_max: percentile(
                     own.iter().map(|it| it.ms_per_byte_max[side]),
-                    FAST_LINKS_SHARE,
+                    FAST_LINKS_PERCENTILE,
                 )?,
-                wait_ms: quantile(flights.iter().map(|it| it.excess), 0.5)?,
+                wait_ms: percentile(flights.iter().map(|it| it.excess), 50)?,
                 is_bottleneck: is_alone || is_hub,
                 may_be_as_slow: is_alone || is_hub,
             })
@@ -164,7 +167,7 @@ impl Ports {
             }
         }
         let lowest = |ports: &Vec<Option<Port>>| {
-            quantile(ports.iter().flatten().map(|it| it.ms_per_byte_max), 0.0)
+            percentile(ports.iter().flatten().map(|it| it.ms_per_byte_max), 0)
         };
         Self { fastest: by_side.each_ref().map(|it| lowest(it).unwrap_or(0.0)), by_side }
     }

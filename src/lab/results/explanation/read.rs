@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::pairing::{Conversation, Message};
 use super::write::Arrow;
-use super::{Evidence, Explanation, quantile};
+use super::{Evidence, Explanation};
 use crate::lab::results::result::rounded;
+use crate::lab::results::statistics::percentile;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::shard::narration::Kind;
 
@@ -70,7 +71,7 @@ impl Explanation {
             let waits = acked()
                 .filter(|it| it.planned.node == writer)
                 .filter_map(|it| Some(it.ack?.0.saturating_sub(it.issued_at?).as_secs_f64()));
-            let wait = quantile(waits, 0.5)?;
+            let wait = percentile(waits, 50)?;
             Some((writer, evidence.peers[last].number, wait, (last_ms / 1e3 - wait).max(wait)))
         }));
         // A read would wait for the query of an earlier one, so a pair should end before the next begins.

@@ -1,6 +1,5 @@
 //! Turns the value of `compare --program`, which is a file or a command, into the shell command that starts one node.
 
-use std::env;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
@@ -26,16 +25,15 @@ pub(super) fn shell_command(program: &str) -> String {
         let extension = path.extension()?;
         let (_, names) = INTERPRETERS.iter().find(|(known, _)| extension == *known)?;
         // If none is installed, use the first name, so that the shell's error says what is missing.
-        names.iter().find(|name| is_on_path(name)).or(names.first()).map(|name| (*name).to_owned())
+        names
+            .iter()
+            .find(|name| which::which(name).is_ok())
+            .or(names.first())
+            .map(|name| (*name).to_owned())
     };
     let file = quoted(&path.to_string_lossy());
     let interpreter = shebang_interpreter(&path).or_else(by_extension);
     interpreter.map_or(file.clone(), |interpreter| format!("{interpreter} {file}"))
-}
-
-fn is_on_path(name: &str) -> bool {
-    let file = Path::new(name).with_extension(env::consts::EXE_EXTENSION);
-    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|it| it.join(&file).is_file())
 }
 
 /// Returns the interpreter command from the file's `#!` line, if it is installed on this machine.
