@@ -30,11 +30,13 @@ use humantime::format_duration;
 use super::Exit;
 use super::exit::{print, with_sources};
 use super::output_file::{self, OutputFile, Readers};
+use super::settings::parse;
 use crate::lab::output::export::Export;
-use crate::lab::plan::config::{CompareConfig, Consistency, Links, NODES_ASSUMED, NODES_QUICK};
+use crate::lab::plan::config::{CompareConfig, Links, NODES_ASSUMED, NODES_QUICK, fill_if_empty};
 use crate::lab::plan::workload::Arrivals;
 use crate::lab::summary::threshold::Threshold;
 use crate::net::{NetError, load_profile};
+use crate::server::Layout;
 use crate::sim::experiment;
 
 pub(super) use options::Options;
@@ -91,32 +93,51 @@ enum OptionsError {
     /// Two flags that exclude each other.
     #[error("{0}")]
     Together(&'static str),
+    /// The numbers of shards and replicas are invalid.
+    #[error("{0}")]
+    Layout(String),
     /// A network profile is unreadable, missing or invalid.
     #[error("{}", with_sources(.0))]
     Profile(#[from] NetError),
 }
 
 impl Options {
-    /// Builds and validates what all points have in common. The axes replace its modes, strategies and first values.
+    /// Builds and validates the comparison that the flags describe. Only its load and links get their defaults here.
     fn config(&self) -> Result<CompareConfig, OptionsError> {
         let defaults = if self.quick { LOAD_QUICK } else { LOAD_DEFAULT };
-        let strategies = STRATEGIES_DEFAULT.map(|it| it.parse().expect("a strategy"));
-        let config = CompareConfig {
-            consistency: vec![Consistency::Eventual, Consistency::Strong],
-            strategies: strategies.into(),
-            links: self.profiles_with_sizes()?,
+        let replicas = self.replicas.or(self.shards.map(|_| Layout::REPLICAS_DEFAULT));
+        let mut config = CompareConfig {
+            links: self.profiles_with_sizes(&PROFILES_DEFAULT)?,
+            consistencies: self.consistency.clone(),
+            methods: self.strategies.clone(),
+            intervals: self.interval.clone(),
+            fanouts: self.fanout.clone(),
+            rates: self.rate.clone(),
+            losses: self.loss.clone(),
+            failures: self.down.clone(),
+            topologies: self.topology.clone(),
+            missed_write_counts: self.missed.clone(),
+            clocks: self.clock.clone(),
+            voter_counts: self.voters.clone(),
+            // Without `--nodes`, each value of `--voters` also sets the cluster size, so that every node votes.
+            all_nodes_vote: !self.voters.is_empty() && self.nodes.is_none(),
+            failing_node_has_clients: self.question().is_some_and(|it| it.fails_node),
+            cuts_network: self.question().is_some_and(|it| it.cuts_network),
+            needs_gossip: self.question().is_some_and(|it| it.needs_gossip),
+            programs: self.program.clone(),
+            workloads: self.workload.clone(),
+            read_at: self.read_at.clone(),
+            layout: parse::layout(self.shards, replicas).map_err(OptionsError::Layout)?,
             writes: self.writes.unwrap_or(defaults.writes),
-            rate: self.rate.first().copied().unwrap_or(defaults.rate),
             arrivals: if self.even { Arrivals::Even } else { Arrivals::Poisson },
             keys: self.keys,
             value_bytes: self.values,
-            interval: self.interval.first().copied().unwrap_or(INTERVAL_DEFAULT),
-            fanout: self.fanout.first().copied(),
             runs: self.runs,
             seed: self.seed,
             deadline: self.deadline,
             simulate: self.simulate,
         };
+        fill_if_empty(&mut config.rates, [defaults.rate]);
         check_numbers(&config)?;
         self.check_output_flags()?;
         Ok(config)
@@ -124,11 +145,11 @@ impl Options {
 
     /// Loads each network profile, and pairs it with the cluster sizes to run on it: those of `--nodes`, or else the
     /// profile's own size, or else the defaults.
-    fn profiles_with_sizes(&self) -> Result<Vec<Links>, OptionsError> {
+    fn profiles_with_sizes(&self, default_names: &[&str]) -> Result<Vec<Links>, OptionsError> {
         let defaults = if self.quick { NODES_QUICK } else { NODES_ASSUMED };
         let names = self.profiles.as_deref().unwrap_or_default();
         let names: Vec<&str> = match names {
-            [] => PROFILES_DEFAULT.to_vec(),
+            [] => default_names.to_vec(),
             names => names.iter().map(|name| name.trim()).collect(),
         };
         check_distinct("--profiles", &names)?;
@@ -161,10 +182,6 @@ impl Options {
     }
 }
 
-const STRATEGIES_DEFAULT: [&str; 2] = ["eager+push-pull", "push-pull"];
-
-const INTERVAL_DEFAULT: Duration = Duration::from_millis(100);
-
 /// The default network profiles.
 const PROFILES_DEFAULT: [&str; 2] = ["loopback", "lan"];
 
@@ -191,14 +208,18 @@ fn check_numbers(config: &CompareConfig) -> Result<(), OptionsError> {
     check_bounds("--keys", config.keys, 1, WRITES_MAX, "keys")?;
     check_bounds("--values", config.value_bytes, 0, VALUE_BYTES_MAX, "bytes")?;
     check_bounds("--runs", config.runs, 1, RUNS_MAX, "runs")?;
-    check_bounds("--fanout", config.fanout.unwrap_or(1), 1, nodes_max, "peers")?;
-    // The negated form also rejects NaN.
-    if !(config.rate >= RATE_MIN && config.rate <= RATE_MAX) {
-        let expected = format!("{RATE_MIN} to {RATE_MAX} writes per second");
-        return Err(out_of_bounds("--rate", config.rate, &expected));
+    for fanout in &config.fanouts {
+        check_bounds("--fanout", *fanout, 1, nodes_max, "peers")?;
     }
-    if config.interval < INTERVAL_MIN || config.interval > DURATION_MAX {
-        return Err(out_of_bounds("--interval", format_duration(config.interval), "1ms to 1h"));
+    // No range contains NaN, so that is rejected too.
+    if let Some(rate) = config.rates.iter().find(|it| !(RATE_MIN..=RATE_MAX).contains(*it)) {
+        let expected = format!("{RATE_MIN} to {RATE_MAX} writes per second");
+        return Err(out_of_bounds("--rate", rate, &expected));
+    }
+    if let Some(interval) =
+        config.intervals.iter().find(|it| !(INTERVAL_MIN..=DURATION_MAX).contains(*it))
+    {
+        return Err(out_of_bounds("--interval", format_duration(*interval), "1ms to 1h"));
     }
     if config.deadline > DURATION_MAX {
         return Err(out_of_bounds("--deadline", format_duration(config.deadline), "at most 1h"));
@@ -399,9 +420,11 @@ mod tests {
             "--quick --profiles loopback,glomers",
             "--strategies push,eager+pull --profiles wan,netconfig/lan.toml --nodes 2,4,8 --simulate --even",
             "--interval 1s500ms --fanout 3 --runs 7 --seed 99 --deadline 1m --values 16 --keys 1",
+            "--consistency session,strong --rate 5,10 --loss 0%,5% --down 1,n2@1s --clock hybrid --read-at local",
+            "--missed 10,20 --topology ring,star --strategies rumor:2,classic-pull --shards 4 --replicas 2",
         ] {
             let config = parse(arguments).config().unwrap();
-            let command = config.command_line();
+            let command = config.command_line(|_| true);
             let repeated = command.strip_prefix("quorumor compare").unwrap();
             let repeated = parse(repeated).config().unwrap();
             assert_eq!(format!("{repeated:?}"), format!("{config:?}"), "{command}");
@@ -412,7 +435,7 @@ mod tests {
     #[test]
     fn quick_changes_defaults_only() {
         let config = parse("--quick --writes 7").config().unwrap();
-        assert_eq!((config.writes, config.rate), (7, LOAD_QUICK.rate));
+        assert_eq!((config.writes, config.rates[0]), (7, LOAD_QUICK.rate));
         assert_eq!(config.links[0].nodes, NODES_QUICK);
     }
 

@@ -1,13 +1,13 @@
-//! The errors that keep a measurement run from starting.
+//! The errors that keep a measurement run from finishing.
 
 use std::time::Duration;
 
 use crate::net::IdentityError;
 use crate::server::StartError;
 
-/// Why a run could not start.
+/// Why a run could not be made.
 #[derive(Debug, thiserror::Error)]
-pub enum MeasureError {
+pub(crate) enum RunError {
     /// A node did not start.
     #[error(transparent)]
     Start(#[from] StartError),
@@ -25,7 +25,21 @@ pub enum MeasureError {
         /// The number of links expected, counted likewise.
         wanted: usize,
     },
+    #[error("cannot make a temporary data directory: {0}")]
+    Directory(#[from] std::io::Error),
+    #[error(
+        "after {FORMING_TIME_MAX:?} the shards were not all placed and open: use fewer --shards or \
+         --nodes, or a faster profile"
+    )]
+    NotFormed,
+    #[error("the keys could not be stored before the load: lower --values or --rate")]
+    NotLoaded,
+    #[error("interrupted")]
+    Interrupted,
 }
 
 /// How long the lab waits for a new cluster's nodes to link. `compare --peak` also uses it for each step of its set-up.
 pub(in crate::lab) const LINKING_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The time limit of each step before the load: forming the cluster, storing a workload's keys, or adding a node.
+pub(in crate::lab) const FORMING_TIME_MAX: Duration = Duration::from_secs(60);

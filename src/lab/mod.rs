@@ -12,20 +12,14 @@
 //! The stages are the same for every strategy, link and cluster size, over real QUIC links or in virtual time.
 //!
 //! A run's load depends only on its parameters and seed, and no write is dropped from the statistics because it was
-//! slow. The modules that other programs use are re-exported here.
+//! slow.
 
 mod error;
 pub(crate) mod format;
 pub(crate) mod output;
 pub(crate) mod plan;
 pub(crate) mod questions;
-pub(crate) mod results;
-pub(crate) mod run;
+pub mod results;
+pub mod run;
 pub(crate) mod summary;
 mod table;
-
-pub use output::report;
-pub use plan::{config, workload};
-pub use results::{availability, placement, record, result, statistics, theory};
-pub use run::{cluster, parallel, simulated};
-pub use summary::{baseline, threshold};

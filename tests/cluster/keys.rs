@@ -255,35 +255,29 @@ fn most_open_files_are_for_clients() {
     eventually("room", || command(&node, &["call", "PING"]).status.success().then_some(()));
 }
 
-/// Before 0.4.0, seeds counted up and `wifi` had no shared medium. Before 0.8.0, `lan` had no ports.
+/// Before 0.4.0, `wifi` had no shared medium. Before 0.8.0, `lan` had no ports.
 #[test]
-fn an_old_baseline_is_compared_with_the_same_experiment() {
-    assert_baseline_keeps_its_model("wifi", include_str!("../../netconfig/wifi.toml"), "\nmedium");
-    assert_baseline_keeps_its_model("lan", include_str!("../../netconfig/lan.toml"), "\nport");
+fn a_baseline_with_another_model_of_the_network_is_another_experiment() {
+    assert_baseline_differs("wifi", include_str!("../../netconfig/wifi.toml"), "medium");
+    assert_baseline_differs("lan", include_str!("../../netconfig/lan.toml"), "port");
 }
 
-fn assert_baseline_keeps_its_model(name: &str, profile: &str, new_key: &str) {
+fn assert_baseline_differs(name: &str, profile: &str, new_key: &str) {
     let folder = tempfile::tempdir().expect("a folder");
     let compare = |more: &str| {
         let line = format!(
             "compare --simulate --consistency eventual --strategies eager+push-pull --nodes 3 \
-             --writes 50 --json new.json {more}"
+             --writes 100 --runs 1 --json new.json {more}"
         );
         succeed(quorumor().args(line.split(' ')).current_dir(&folder));
-        parse(&fs::read_to_string(folder.path().join("new.json")).expect("a report"))["runs"].take()
+        parse(&fs::read_to_string(folder.path().join("new.json")).expect("a report"))
     };
-    fs::write(folder.path().join("old.toml"), profile.replace(new_key, "\n#")).expect("a profile");
-    let old = [0, 1].map(|number| {
-        let mut run =
-            compare(&format!("--profiles old.toml --runs 1 --seed {}", number + 1))[0].take();
-        (run["run"], run["profile"]) = (json!(number), json!(name));
-        run
-    });
-    fs::write(folder.path().join("old.json"), json!({ "runs": old }).to_string())
+    let old_profile = profile.replace(&format!("\n{new_key}"), "\n#");
+    fs::write(folder.path().join("old.toml"), old_profile).expect("a profile");
+    let mut old = compare("--profiles old.toml")["runs"][0].take();
+    old["profile"] = json!(name);
+    fs::write(folder.path().join("old.json"), json!({ "runs": [old] }).to_string())
         .expect("a baseline");
-    let new =
-        compare(&format!("--profiles {name} --runs 2 --baseline old.json --fail-if p99>1.2x"));
-    for (number, old) in old.iter().enumerate() {
-        assert_eq!(new[number]["converge_ms"], old["converge_ms"]);
-    }
+    let notes = compare(&format!("--profiles {name} --baseline old.json"))["notes"].to_string();
+    assert!(notes.contains(&format!("share a {new_key}")), "{notes}");
 }

@@ -6,7 +6,7 @@
 
 use std::ops::ControlFlow;
 
-use quorumor::lab::parallel;
+use quorumor::lab::run::parallel;
 use quorumor::server::Layout;
 use quorumor::sim::load;
 use quorumor::sim::partitioned::{self, Defect};

@@ -9,13 +9,13 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::Value;
 
-use super::plan::Plan;
 use super::runs_bar;
 use crate::cli::Exit;
 use crate::cli::client::{self, Endpoint, FetchError};
 use crate::cli::shutdown::Shutdown;
+use crate::lab::plan::config::CompareConfig;
 use crate::lab::questions::Attach;
-use crate::lab::results::finished::Measurements;
+use crate::lab::results::run::Measurements;
 use crate::lab::run::attached::{AttachError, Attached, MemberRpc, Update};
 use crate::msgpack;
 use crate::protocol::model::id::NodeId;
@@ -123,11 +123,10 @@ pub(in crate::cli) async fn coordinator(
         .ok_or_else(|| exit_and_message(endpoint, &version_mismatch()))
 }
 
-/// Measures the cluster of the node at `endpoint`, and sets the interval in `config` to the cluster's.
-/// Finished runs stay in `measurements` after an error.
+/// Measures the cluster of the node at `endpoint`. Finished runs stay in `measurements` after an error.
 pub(super) async fn measure(
     endpoint: &Endpoint,
-    Plan { config, axes, .. }: &mut Plan,
+    config: &CompareConfig,
     measurements: &mut Measurements,
 ) -> Result<(), (Exit, String)> {
     let coordinator = coordinator(endpoint, "--attach").await?;
@@ -143,27 +142,15 @@ pub(super) async fn measure(
         }
     };
     let attached =
-        Attached { coordinator, is_local: endpoint.is_local(), config, axes, on_update: &report };
-    measurements.command = Some(command_line(endpoint, &attached));
+        Attached { coordinator, is_local: endpoint.is_local(), config, on_update: &report };
+    measurements.command = command_line(endpoint, config);
     let result = Box::pin(attached.measure(endpoint, shutdown.requested(), measurements)).await;
     progress.finish_and_clear();
-    if let Some(run) = measurements.runs.first() {
-        config.interval = Duration::from_secs_f64(run.result.interval_ms / 1e3);
-    }
     result.map_err(|error| exit_and_message(endpoint, &error))
 }
 
-/// Returns the command that repeats the comparison, without the flags whose values come from the cluster. `axes` has
-/// the list of values to compare for each flag, and a list is empty if the user did not give that flag.
-pub(super) fn command_line(endpoint: &dyn Display, attached: &Attached<'_>) -> String {
-    let axes = attached.axes;
-    let command = axes.command_line(attached.config, |flag| match flag {
-        "profiles" | "nodes" | "quick" => false,
-        "consistency" => !axes.consistencies.is_empty(),
-        "strategies" => !axes.methods.is_empty(),
-        "interval" => !axes.intervals.is_empty(),
-        "fanout" => !axes.fanouts.is_empty(),
-        _ => true,
-    });
+/// Returns the command that repeats the comparison, without the flags whose values come from the cluster.
+pub(super) fn command_line(endpoint: &dyn Display, config: &CompareConfig) -> String {
+    let command = config.command_line(|flag| !matches!(flag, "profiles" | "nodes" | "quick"));
     command.replacen("compare", &format!("compare --attach {endpoint}"), 1)
 }

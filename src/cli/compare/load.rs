@@ -2,17 +2,18 @@
 //!
 //! With `--attach` the cluster is a running one. Otherwise the module `runs` executes the plan in this process.
 
+use std::path::Path;
+
 use super::runs::export_failed;
 use super::{
     COLUMNS_DEFAULT, Options, Plan, UNOPTIMISED, attach, check_outputs, runs, write_outputs,
 };
 use crate::cli::Exit;
-use crate::cli::exit::with_sources;
 use crate::lab::output::export::Export;
 use crate::lab::output::html;
 use crate::lab::output::report::{Outcome, Report};
-use crate::lab::results::finished::Measurements;
 use crate::lab::results::note::NoteKind;
+use crate::lab::results::run::Measurements;
 use crate::lab::summary::baseline::Baseline;
 use crate::lab::summary::saved::Comparison;
 
@@ -39,9 +40,13 @@ pub(super) async fn run(options: &Options) -> Exit {
 /// incomplete.
 pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure>), Failure> {
     let usage_error = |error| (Exit::Usage, error);
-    let baseline = options.baseline.as_deref().map(Baseline::read).transpose();
-    let baseline = baseline.map_err(|it| usage_error(with_sources(&it)))?;
-    let mut plan = Plan::of(options, baseline.as_ref())
+    let read_baseline = |path: &Path| {
+        Baseline::read(path)
+            .map_err(|error| format!("cannot read the baseline {}: {error}", path.display()))
+    };
+    let baseline =
+        options.baseline.as_deref().map(read_baseline).transpose().map_err(usage_error)?;
+    let plan = Plan::of(options, baseline.as_ref())
         .map_err(|it| usage_error(options.with_defaults_note(&it)))?;
     check_outputs(options).map_err(usage_error)?;
     let export = options.export.as_deref().map(Export::create).transpose();
@@ -51,8 +56,8 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
     let (question, has_contrast) = (options.question.clone(), options.has_contrast);
     let mut measured = Measurements { question, has_contrast, ..Measurements::default() };
     let mut failed = match options.endpoint() {
-        Some(endpoint) => attach::measure(&endpoint, &mut plan, &mut measured).await.err(),
-        None => runs::measure(&plan, baseline.as_ref(), &mut measured, export.as_mut())
+        Some(endpoint) => attach::measure(&endpoint, &plan.config, &mut measured).await.err(),
+        None => runs::measure(&plan, &mut measured, export.as_mut())
             .await
             .err()
             .map(|error| (Exit::Failed, error)),
@@ -61,7 +66,7 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
     if let Some(failure) = failed.take_if(|_| measured.runs.is_empty()) {
         return Err(failure);
     }
-    measured.command.iter_mut().for_each(|it| options.insert_question_name(it));
+    options.insert_question_name(&mut measured.command);
     if cfg!(debug_assertions) && !options.simulate {
         measured.notes.push(NoteKind::Warning.note(UNOPTIMISED));
     }

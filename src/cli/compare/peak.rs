@@ -3,7 +3,6 @@
 //! Each node is a process, and closed-loop clients keep it busy for a fixed time. A *setup* is one combination of mode,
 //! workload, layout, nodes and threads.
 
-use std::fmt::Display;
 use std::time::Duration;
 
 use futures_lite::{StreamExt, future};
@@ -16,7 +15,7 @@ use crate::cli::Exit;
 use crate::cli::exit::json_text;
 use crate::cli::settings::parse;
 use crate::lab::output::html;
-use crate::lab::plan::config::Consistency;
+use crate::lab::plan::config::{Consistency, comma_separated, duration_argument};
 use crate::lab::plan::mix::Mix;
 use crate::lab::plan::peak::{Load, Setup, clusters};
 use crate::lab::run::peak;
@@ -166,7 +165,7 @@ impl Plan {
             comma_separated(&workloads),
             comma_separated(&cluster_sizes),
             comma_separated(&threads),
-            humantime::format_duration(deadline).to_string().replace(' ', ""),
+            duration_argument(deadline),
         );
         command.extend(
             layout.map(|it| format!(" --shards {} --replicas {}", it.shards(), it.replicas())),
@@ -193,7 +192,7 @@ impl Plan {
                     let path = folder.path().to_owned();
                     let run =
                         task::spawn_blocking(move || peak::measure(setup, &load, &path)).await;
-                    report.add(run.map_err(|reason| format!("{setup}: {reason}"))?);
+                    report.runs.push(run.map_err(|reason| format!("{setup}: {reason}"))?);
                     progress.inc(1);
                 }
             }
@@ -274,8 +273,4 @@ fn check_values(
 
 fn given_or_default<T: Clone>(given: &[T], default: &[T]) -> Vec<T> {
     if given.is_empty() { default } else { given }.to_vec()
-}
-
-fn comma_separated(values: &[impl Display]) -> String {
-    Vec::from_iter(values.iter().map(ToString::to_string)).join(",")
 }

@@ -4,13 +4,6 @@
 //! is a named, predefined comparison. In place of Quorumor, a comparison can measure a `Store`, which is another system
 //! that speaks the Redis protocol (`--against`), or a user's own node program for Maelstrom's broadcast protocol
 //! (`--program`).
-//!
-//! `Axes` has one list for each axis: `consistencies` is `--consistency`, `methods` is `--strategies` and `workloads`
-//! is `--workload`. Such a list is empty if its flag was not given. `Axes::varies_gossip` says whether the axes compare
-//! something that only eventual mode has: topologies, rumors, classic rounds, or several intervals or fan-outs.
-//!
-//! A point's `config` is its load, interval and fan-out. Its `configuration` is its mode, strategy, network profile and
-//! cluster size, and its `conditions` are the rest, such as failures.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,9 +15,7 @@ use super::{
     NODES_SIMULATED_MAX, Options, OptionsError, WRITES_MAX, check_bounds, check_distinct,
     check_numbers, out_of_bounds,
 };
-use crate::cli::settings::parse;
-use crate::lab::plan::axes::{Axes, Down};
-use crate::lab::plan::config::{CompareConfig, Consistency};
+use crate::lab::plan::config::{CompareConfig, Consistency, Down, INTERVAL_DEFAULT, fill_if_empty};
 use crate::lab::plan::defaults::writes_through_faults;
 use crate::lab::plan::mix::Mix;
 use crate::lab::plan::point::{Guarantee, Point};
@@ -33,8 +24,9 @@ use crate::lab::run::outages::victims;
 use crate::lab::run::outside::Store;
 use crate::lab::summary::baseline::{Baseline, adopt_load};
 use crate::protocol::profile::topology::Topology;
-use crate::server::Layout;
 use crate::system;
+
+const STRATEGIES_DEFAULT: [&str; 2] = ["eager+push-pull", "push-pull"];
 
 /// The most points in a plan. This many take hours to run, and produce a report of tens of megabytes.
 const POINTS_MAX: usize = 2_000;
@@ -67,7 +59,6 @@ const MEMORY_ASSUMED: u64 = 16 << 30;
 /// A validated comparison: everything that is needed to execute its runs.
 pub(super) struct Plan {
     pub(super) config: CompareConfig,
-    pub(super) axes: Axes,
     /// Empty with `--attach`, where the running cluster determines the points.
     pub(super) points: Vec<Point>,
     pub(super) stores: Vec<Store>,
@@ -80,43 +71,40 @@ impl Plan {
     /// did not give may come from it.
     pub(super) fn of(options: &Options, baseline: Option<&Baseline>) -> Result<Self, String> {
         let is_attached = options.endpoint().is_some();
-        let mut axes = requested_axes(options)?;
         let stores =
             options.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
-        check_axes(&axes, &stores, is_attached).map_err(|error| error.to_string())?;
-        let mut config = build_config(options, &axes).map_err(|error| error.to_string())?;
+        let mut config = options.config().map_err(|error| error.to_string())?;
+        check_axes(&config, &stores, is_attached).map_err(|error| error.to_string())?;
+        adapt_defaults(options, &mut config).map_err(|error| error.to_string())?;
         if let Some(question) = options.question().filter(|_| !is_attached) {
             (question.adjust)(&mut config, options.is_given("deadline"));
             config.deadline = config.deadline.min(super::DURATION_MAX);
         }
-        let mut notes = Vec::from_iter(fill_in_load(options, &axes, baseline, &mut config)?);
-        check_programs(options, &axes, &config)?;
-        add_default_axes(&mut axes, &config);
-        if axes.points_upper_bound(&config) > POINTS_MAX {
+        let mut notes = Vec::from_iter(fill_in_load(options, baseline, &mut config)?);
+        check_programs(options, &config)?;
+        add_default_axes(&mut config);
+        if config.points_upper_bound() > POINTS_MAX {
             return Err(format!("the lists make over {POINTS_MAX} combinations: shorten some"));
         }
-        let mut points = axes.points(&config);
+        let mut points = config.points();
         drop_points_without_backup(&mut points)?;
         notes.extend(drop_points_without_non_voter(&mut points, is_attached)?);
         drop_points_without_survivors(&mut points);
-        notes.extend(limit_strong_mode(options, &axes, &mut points));
+        notes.extend(limit_strong_mode(options, &config, &mut points));
         for point in &points {
             check_point(point).map_err(|error| error.to_string())?;
             check_faults(point)?;
             if stores.is_empty() && !is_attached {
                 check_memory(point)?;
             }
-            point
-                .conditions
-                .topology
-                .check(point.configuration.nodes, &point.configuration.profile)?;
+            point.conditions.topology.check(point.nodes, &point.profile)?;
         }
         // Several values of `--fanout` compare nothing if no strategy uses a fan-out, so reject that. Only a point
-        // whose strategy uses a fan-out takes its value from the list. So if every point still has `config.fanout`, no
+        // whose strategy uses a fan-out takes its value from the list. So if every point still has the first, no
         // strategy uses one.
-        if axes.fanouts.len() > 1
+        if config.fanouts.len() > 1
             && !is_attached
-            && points.iter().all(|it| it.config.fanout == config.fanout)
+            && points.iter().all(|it| it.fanout == config.fanouts.first().copied())
         {
             return Err(
                 "only classic- strategies, and eager+ in the mesh, depend on --fanout: add one, or give one value"
@@ -124,12 +112,19 @@ impl Plan {
             );
         }
         if !stores.is_empty() {
-            points = store_points(&stores, &axes, &config);
+            let with_each_rate = |store: &Store| {
+                Vec::from_iter(config.rates.iter().map(|rate| store.point(&config, *rate)))
+            };
+            points = stores.iter().flat_map(with_each_rate).collect();
         }
         if is_attached {
+            // The cluster's own settings take the place of the defaults.
+            config.consistencies.clone_from(&options.consistency);
+            config.methods.clone_from(&options.strategies);
+            config.intervals.clone_from(&options.interval);
             points.clear();
         }
-        Ok(Self { config, axes, points, stores, notes })
+        Ok(Self { config, points, stores, notes })
     }
 
     /// Estimates how long all runs take together.
@@ -147,15 +142,9 @@ impl Plan {
         let is_load_flag = |flag: &str| {
             ["writes", "rate", "values", "runs", "seed", "deadline", "even"].contains(&flag)
         };
-        // With `--against`, print only the flags that describe the load. Otherwise print all, but never both `--writes`
-        // and `--missed`, because they conflict.
-        let mut command = self.axes.command_line(&self.config, |flag| {
-            if self.stores.is_empty() {
-                flag != "writes" || self.axes.missed_write_counts.is_empty()
-            } else {
-                is_load_flag(flag)
-            }
-        });
+        // With `--against`, print only the flags that describe the load.
+        let mut command =
+            self.config.command_line(|flag| self.stores.is_empty() || is_load_flag(flag));
         for store in &self.stores {
             let value = crate::text::printable(&format!(
                 "{}={}",
@@ -168,47 +157,18 @@ impl Plan {
     }
 }
 
-/// The axes that the flags give, before any default list is added.
-fn requested_axes(options: &Options) -> Result<Axes, String> {
-    let replicas = options.replicas.or(options.shards.map(|_| Layout::REPLICAS_DEFAULT));
-    Ok(Axes {
-        voter_counts: options.voters.clone(),
-        // Without `--nodes`, each value of `--voters` also sets the cluster size, so that every node votes.
-        all_nodes_vote: !options.voters.is_empty() && options.nodes.is_none(),
-        programs: options.program.clone(),
-        workloads: options.workload.clone(),
-        read_at: options.read_at.clone(),
-        losses: options.loss.clone(),
-        failures: options.down.clone(),
-        topologies: options.topology.clone(),
-        missed_write_counts: options.missed.clone(),
-        clocks: options.clock.clone(),
-        layout: parse::layout(options.shards, replicas)?,
-        failing_node_has_clients: options.question().is_some_and(|it| it.fails_node),
-        cuts_network: options.question().is_some_and(|it| it.cuts_network),
-        needs_gossip: options.question().is_some_and(|it| it.needs_gossip),
-        consistencies: options.consistency.clone(),
-        methods: options.strategies.clone(),
-        intervals: options.interval.clone(),
-        fanouts: options.fanout.clone(),
-        rates: options.rate.clone(),
-    })
-}
-
 /// Sets the load parameters that the user did not give. Returns a note if some come from the baseline.
 fn fill_in_load(
     options: &Options,
-    axes: &Axes,
     baseline: Option<&Baseline>,
     config: &mut CompareConfig,
 ) -> Result<Option<String>, String> {
-    if !options.is_given("writes") && axes.missed_write_counts.is_empty() {
+    if !options.is_given("writes") && config.missed_write_counts.is_empty() {
         // Issue enough writes for the load to outlast the scheduled node failures and partitions.
-        config.writes = writes_through_faults(config, axes).clamp(config.writes, WRITES_MAX);
+        config.writes = writes_through_faults(config).clamp(config.writes, WRITES_MAX);
     }
-    let baseline_runs = baseline.map_or(&[][..], Baseline::runs);
-    let adopted_flags =
-        adopt_load(config, axes, baseline_runs, |flag| options.is_given(flag)).join(" ");
+    let baseline_runs = baseline.map_or(&[][..], |it| &it.runs);
+    let adopted_flags = adopt_load(config, baseline_runs, |flag| options.is_given(flag)).join(" ");
     check_numbers(config).map_err(|error| format!("the baseline's {error}"))?;
     Ok((!adopted_flags.is_empty()).then(|| format!("The load is the baseline's: {adopted_flags}.")))
 }
@@ -242,21 +202,25 @@ fn drop_points_without_non_voter(
 /// Drops the points in which `--down N` would stop every node, such as the one with 3 nodes in `--nodes 3,5 --down 3`.
 /// If N would stop even the largest cluster, its points stay, so that `check_point` reports the mistake.
 fn drop_points_without_survivors(points: &mut Vec<Point>) {
-    let largest = points.iter().map(|it| it.configuration.nodes).max().unwrap_or(0);
-    points.retain(|point| !(point.configuration.nodes..largest).contains(&point.conditions.down));
+    let largest = points.iter().map(|it| it.nodes).max().unwrap_or(0);
+    points.retain(|point| !(point.nodes..largest).contains(&point.conditions.down));
 }
 
 /// Keeps strong mode out of clusters that are too large for it, unless the user has chosen the modes. Returns a note
 /// for the report if strong mode is left out at any size.
 ///
-/// For a large cluster, `build_config` has normally removed strong mode already, and only the note remains to be
-/// written. With `--fail-if`, `build_config` keeps strong mode, and this function drops the strong points that do not
+/// For a large cluster, `adapt_defaults` has normally removed strong mode already, and only the note remains to be
+/// written. With `--fail-if`, `adapt_defaults` keeps strong mode, and this function drops the strong points that do not
 /// fit into memory.
-fn limit_strong_mode(args: &Options, axes: &Axes, points: &mut Vec<Point>) -> Option<String> {
+fn limit_strong_mode(
+    args: &Options,
+    config: &CompareConfig,
+    points: &mut Vec<Point>,
+) -> Option<String> {
     // `--voters` selects strong mode, and axes that vary gossip select eventual mode. That counts as the user's choice.
-    let may_leave_out = uses_large_cluster_defaults(args, axes)
-        && axes.voter_counts.is_empty()
-        && !axes.varies_gossip();
+    let may_leave_out = uses_large_cluster_defaults(args)
+        && config.voter_counts.is_empty()
+        && !config.varies_gossip();
     let count_before = points.len();
     points.retain(|it| !may_leave_out || !it.is_strong() || check_memory(it).is_ok());
     let has_strong = points.iter().any(Point::is_strong);
@@ -270,82 +234,79 @@ fn limit_strong_mode(args: &Options, axes: &Axes, points: &mut Vec<Point>) -> Op
     })
 }
 
-/// The points of `--against`: one for each store and rate.
-fn store_points(stores: &[Store], axes: &Axes, config: &CompareConfig) -> Vec<Point> {
-    let rates = if axes.rates.is_empty() { vec![config.rate] } else { axes.rates.clone() };
-    let point_for =
-        |store: &Store, rate: &f64| store.point(&CompareConfig { rate: *rate, ..config.clone() });
-    stores.iter().flat_map(|store| rates.iter().map(move |rate| point_for(store, rate))).collect()
-}
-
 /// Whether the defaults for large clusters apply: a size exceeds [`FULL_DEFAULTS_NODES_MAX`], and `--consistency` is
 /// not given.
-fn uses_large_cluster_defaults(args: &Options, axes: &Axes) -> bool {
+fn uses_large_cluster_defaults(args: &Options) -> bool {
     args.nodes.iter().flatten().any(|nodes| *nodes > FULL_DEFAULTS_NODES_MAX)
-        && axes.consistencies.is_empty()
+        && args.consistency.is_empty()
 }
 
-/// Like `Options::config`, but with defaults that suit the axes.
+/// Applies the defaults that suit the axes, for the flags that the user did not give.
 ///
 /// Large clusters get fewer modes, profiles and writes. A comparison that varies more than modes and strategies gets
 /// only one profile, strategy and size by default, to limit the combinations.
-fn build_config(args: &Options, axes: &Axes) -> Result<CompareConfig, OptionsError> {
-    let (mut args, is_large) = (args.clone(), uses_large_cluster_defaults(args, axes));
-    if is_large {
-        args.profiles.get_or_insert_with(|| vec!["lan".to_owned()]);
-        args.writes.get_or_insert(LARGE_CLUSTER_WRITES);
-    }
-    let config_of = |args: &Options| {
-        let mut config = args.config()?;
-        // Keep strong mode if `--fail-if` has conditions to check it against.
-        if is_large && args.fail_if.is_empty() {
-            config.consistency = vec![Consistency::Eventual];
-        }
-        Ok::<_, OptionsError>(config)
+fn adapt_defaults(options: &Options, config: &mut CompareConfig) -> Result<(), OptionsError> {
+    let (is_large, is_narrow) =
+        (uses_large_cluster_defaults(options), config.varies_beyond_strategies());
+    let (has_programs, appends) =
+        (!config.programs.is_empty(), config.workloads.contains(&Mix::Append));
+    // Gossip's parameters and programs do not apply to strong mode. A large cluster keeps it only if `--fail-if` has
+    // conditions to check it against.
+    let skips_strong =
+        config.varies_gossip() || has_programs || is_large && options.fail_if.is_empty();
+    let modes: &[_] = match () {
+        () if !config.voter_counts.is_empty() => &[Consistency::Strong],
+        () if skips_strong => &[Consistency::Eventual],
+        () => &[Consistency::Eventual, Consistency::Strong],
     };
-    if !axes.varies_beyond_strategies() {
-        return config_of(&args);
+    fill_if_empty(&mut config.consistencies, modes.iter().map(|mode| (*mode).into()));
+    let strategies = &STRATEGIES_DEFAULT[..if is_narrow { 1 } else { 2 }];
+    fill_if_empty(&mut config.methods, strategies.iter().map(|it| it.parse().expect("a strategy")));
+    fill_if_empty(&mut config.intervals, [INTERVAL_DEFAULT]);
+    if options.profiles.is_none() && (is_large || is_narrow) {
+        // Programs are measured by polling, which is too coarse for the latencies of a LAN. They get the slower links
+        // of the Gossip Glomers exercises.
+        config.links = options.profiles_with_sizes(&[if has_programs && !is_large {
+            "glomers"
+        } else {
+            "lan"
+        }])?;
     }
-    // Programs are measured by polling, which is too coarse for the latencies of a LAN. They get the slower links of
-    // the Gossip Glomers exercises.
-    let profile = if axes.programs.is_empty() { "lan" } else { "glomers" };
-    args.profiles.get_or_insert_with(|| vec![profile.to_owned()]);
-    // Some flags bring their own default load. The user's value wins, and then the first default that applies.
-    args.rate.extend(axes.missed_write_counts.first().map(|_| CATCH_UP_RATE));
-    args.rate.extend(axes.programs.first().map(|_| PROGRAM_RATE));
-    args.writes = args.writes.or(axes.programs.first().map(|_| PROGRAM_WRITES));
-    let has_append_workload = axes.workloads.contains(&Mix::Append);
-    args.rate.extend(has_append_workload.then_some(APPEND_RATE));
-    args.writes = args.writes.or(has_append_workload.then_some(APPEND_WRITES));
-    args.rate.extend(axes.read_at.first().map(|_| READ_AT_RATE));
-    args.writes = args.writes.or(axes.read_at.first().map(|_| READ_AT_WRITES));
-    args.nodes = args.nodes.or(axes.voter_counts.iter().max().map(|voters_max| vec![*voters_max]));
-    let mut config = config_of(&args)?;
-    config.strategies.truncate(1);
-    // Gossip's parameters and programs do not apply to strong mode, so keep only the first mode, which is eventual.
-    if axes.varies_gossip() || !axes.programs.is_empty() {
-        config.consistency.truncate(1);
+    // Some flags bring their own default rate and number of writes. The first default that applies wins.
+    let loads = [
+        (is_large, None, Some(LARGE_CLUSTER_WRITES)),
+        (!config.missed_write_counts.is_empty(), Some(CATCH_UP_RATE), None),
+        (has_programs, Some(PROGRAM_RATE), Some(PROGRAM_WRITES)),
+        (appends, Some(APPEND_RATE), Some(APPEND_WRITES)),
+        (!config.read_at.is_empty(), Some(READ_AT_RATE), Some(READ_AT_WRITES)),
+    ];
+    let loads = || loads.iter().filter(|(applies, ..)| *applies);
+    if let Some(rate) = loads().find_map(|(_, rate, _)| *rate).filter(|_| options.rate.is_empty()) {
+        config.rates = vec![rate];
     }
-    if !axes.voter_counts.is_empty() {
-        config.consistency = vec![Consistency::Strong];
-    }
-    let default_nodes = match axes.layout {
+    config.writes =
+        options.writes.or(loads().find_map(|(.., writes)| *writes)).unwrap_or(config.writes);
+    if is_narrow { adapt_sizes(options, config) } else { Ok(()) }
+}
+
+/// Gives each profile one cluster size, unless `--nodes` is given, and checks that the layout fits the sizes.
+fn adapt_sizes(options: &Options, config: &mut CompareConfig) -> Result<(), OptionsError> {
+    let default_nodes = match config.layout {
         // With twice as many nodes as replicas, each node stores half of the keys.
         Some(layout) => 6.max(2 * layout.replicas()),
         // Nine nodes make a square grid.
-        None if !axes.topologies.is_empty() => 9,
-        None if has_append_workload => 3,
+        None if !config.topologies.is_empty() => 9,
+        None if config.workloads.contains(&Mix::Append) => 3,
         None => 5,
     };
-    for links in
-        config.links.iter_mut().filter(|it| args.nodes.is_none() && it.profile.nodes().is_none())
-    {
-        links.nodes = vec![default_nodes];
+    let voters_max = config.voter_counts.iter().copied().max();
+    for links in config.links.iter_mut().filter(|_| options.nodes.is_none()) {
+        links.nodes = vec![voters_max.or(links.profile.nodes()).unwrap_or(default_nodes)];
     }
     // Each replica needs its own node. With `--missed`, one more node is absent during the load.
-    let nodes_min = axes
-        .layout
-        .map_or(0, |layout| layout.replicas() + usize::from(!axes.missed_write_counts.is_empty()));
+    let nodes_min = config.layout.map_or(0, |layout| {
+        layout.replicas() + usize::from(!config.missed_write_counts.is_empty())
+    });
     if let Some(nodes) =
         config.links.iter().flat_map(|links| &links.nodes).find(|nodes| **nodes < nodes_min)
     {
@@ -353,7 +314,7 @@ fn build_config(args: &Options, axes: &Axes) -> Result<CompareConfig, OptionsErr
             format!("at least {nodes_min} for these replicas; raise --nodes or lower --replicas");
         return Err(out_of_bounds("--nodes", nodes, &expected));
     }
-    Ok(config)
+    Ok(())
 }
 
 /// Fills in the failures and the topology, if the user has left those axes empty:
@@ -361,31 +322,31 @@ fn build_config(args: &Options, axes: &Axes) -> Result<CompareConfig, OptionsErr
 /// - With `--voters`, the points stop 0, 1, 2, … nodes, until the majority is gone. This does not apply with `--down`,
 ///   `--read-at`, `--workload` or a profile that has faults.
 /// - Programs are linked in a grid, as in Maelstrom, because flooding a mesh takes n² messages.
-fn add_default_axes(axes: &mut Axes, config: &CompareConfig) {
+fn add_default_axes(config: &mut CompareConfig) {
     let profiles = || config.links.iter().map(|links| &links.profile);
-    if let Some(voters_max) = axes.voter_counts.iter().max()
-        && axes.failures.len() + axes.read_at.len() + axes.workloads.len() == 0
+    if let Some(voters_max) = config.voter_counts.iter().max()
+        && config.failures.len() + config.read_at.len() + config.workloads.len() == 0
         && profiles().all(|it| it.faults.is_empty())
     {
         // At least one node stays up.
         let down_max = voters_max.div_ceil(2).min(voters_max - 1);
-        axes.failures = (0..=down_max).map(Down::Random).collect();
+        config.failures = (0..=down_max).map(Down::Random).collect();
     }
-    if !axes.programs.is_empty()
-        && axes.topologies.is_empty()
+    if !config.programs.is_empty()
+        && config.topologies.is_empty()
         && profiles().all(|it| Topology::of(it) == Topology::Mesh)
     {
-        axes.topologies = vec![Topology::Grid];
+        config.topologies = vec![Topology::Grid];
     }
 }
 
 /// Rejects the flags that cannot be used with `--program`.
-fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Result<(), String> {
-    let has_faults = axes.failures.len() + axes.missed_write_counts.len() + axes.voter_counts.len()
-        > 0
-        || config.links.iter().any(|it| !it.profile.faults.is_empty());
+fn check_programs(options: &Options, config: &CompareConfig) -> Result<(), String> {
+    let has_faults =
+        config.failures.len() + config.missed_write_counts.len() + config.voter_counts.len() > 0
+            || config.links.iter().any(|it| !it.profile.faults.is_empty());
     let reason = match () {
-        () if axes.programs.is_empty() => return Ok(()),
+        () if config.programs.is_empty() => return Ok(()),
         () if config.simulate => "runs in real time, with timers of its own: leave out --simulate",
         () if options.endpoint().is_some() || !options.against.is_empty() => {
             "runs on emulated links, not on those of running servers: leave out --attach and --against"
@@ -393,8 +354,8 @@ fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Res
         () if has_faults => {
             "has nodes that never stop, as in Maelstrom: leave out --down, --missed, --voters and a profile's `down`, and cut links with --profiles split"
         }
-        () if axes.layout.is_some() => "broadcasts every write to every node: leave out --shards",
-        () if axes.consistencies.iter().any(|it| it.guarantee.is_some()) => {
+        () if config.layout.is_some() => "broadcasts every write to every node: leave out --shards",
+        () if config.consistencies.iter().any(|it| it.guarantee.is_some()) => {
             "has no request that waits for a write: leave out session and majority"
         }
         () => return Ok(()),
@@ -403,18 +364,22 @@ fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Res
 }
 
 /// Rejects lists that have duplicates or contradict each other, and values of `--missed` that are out of bounds.
-fn check_axes(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), OptionsError> {
+fn check_axes(
+    config: &CompareConfig,
+    stores: &[Store],
+    is_attached: bool,
+) -> Result<(), OptionsError> {
     fn check_no_duplicates<T: PartialEq + std::fmt::Display>(
         flag: &'static str,
         list: &[T],
     ) -> Result<(), OptionsError> {
         if list.is_empty() { Ok(()) } else { check_distinct(flag, list) }
     }
-    check_no_duplicates("--consistency", &axes.consistencies)?;
-    check_no_duplicates("--strategies", &axes.methods)?;
+    check_no_duplicates("--consistency", &config.consistencies)?;
+    check_no_duplicates("--strategies", &config.methods)?;
     check_no_duplicates(
         "--interval",
-        &axes
+        &config
             .intervals
             .iter()
             .copied()
@@ -422,74 +387,75 @@ fn check_axes(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), Op
             .map(|it| it.to_string())
             .collect::<Vec<_>>(),
     )?;
-    check_no_duplicates("--fanout", &axes.fanouts)?;
-    check_no_duplicates("--rate", &axes.rates)?;
-    check_no_duplicates("--loss", &axes.losses)?;
-    check_no_duplicates("--down", &axes.failures)?;
-    check_no_duplicates("--topology", &axes.topologies)?;
-    check_no_duplicates("--missed", &axes.missed_write_counts)?;
-    check_no_duplicates("--clock", &axes.clocks)?;
-    check_no_duplicates("--voters", &axes.voter_counts)?;
-    check_no_duplicates("--workload", &axes.workloads)?;
-    check_no_duplicates("--read-at", &axes.read_at)?;
-    check_no_duplicates("--program", &axes.programs)?;
+    check_no_duplicates("--fanout", &config.fanouts)?;
+    check_no_duplicates("--rate", &config.rates)?;
+    check_no_duplicates("--loss", &config.losses)?;
+    check_no_duplicates("--down", &config.failures)?;
+    check_no_duplicates("--topology", &config.topologies)?;
+    check_no_duplicates("--missed", &config.missed_write_counts)?;
+    check_no_duplicates("--clock", &config.clocks)?;
+    check_no_duplicates("--voters", &config.voter_counts)?;
+    check_no_duplicates("--workload", &config.workloads)?;
+    check_no_duplicates("--read-at", &config.read_at)?;
+    check_no_duplicates("--program", &config.programs)?;
     check_no_duplicates("--against", &stores.iter().map(|store| &store.name).collect::<Vec<_>>())?;
-    axes.missed_write_counts
+    config
+        .missed_write_counts
         .iter()
         .try_for_each(|missed| check_bounds("--missed", *missed, 1, WRITES_MAX, "writes"))?;
-    check_contradictions(axes, is_attached)
+    check_contradictions(config, is_attached)
 }
 
 /// Rejects the lists that cannot be used together.
-fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), OptionsError> {
+fn check_contradictions(config: &CompareConfig, is_attached: bool) -> Result<(), OptionsError> {
     // Without `--consistency`, `--voters` selects strong mode alone, and varying gossip selects eventual mode alone.
     // With none of these, both modes run. Note that `all` is true if `consistencies` is empty.
-    let runs_only_strong = axes.consistencies.len() + axes.voter_counts.len() > 0
-        && axes.consistencies.iter().all(|it| it.mode == Consistency::Strong);
-    let runs_strong = (axes.consistencies.is_empty() && !axes.varies_gossip())
-        || axes.consistencies.iter().any(|level| level.mode == Consistency::Strong);
+    let runs_only_strong = config.consistencies.len() + config.voter_counts.len() > 0
+        && config.consistencies.iter().all(|it| it.mode == Consistency::Strong);
+    let runs_strong = (config.consistencies.is_empty() && !config.varies_gossip())
+        || config.consistencies.iter().any(|level| level.mode == Consistency::Strong);
     let has_session =
-        axes.consistencies.iter().any(|level| level.guarantee == Some(Guarantee::Session));
+        config.consistencies.iter().any(|level| level.guarantee == Some(Guarantee::Session));
     Err(OptionsError::Together(match () {
-        () if runs_only_strong && axes.varies_gossip() => {
+        () if runs_only_strong && config.varies_gossip() => {
             "strong mode does not gossip its writes, so topologies, rumors, classic rounds and lists of --interval or --fanout \
              change nothing: add eventual to --consistency"
         }
-        () if !axes.voter_counts.is_empty() && axes.layout.is_some() => {
+        () if !config.voter_counts.is_empty() && config.layout.is_some() => {
             "all replicas of a shard vote: with --shards, use --replicas in place of --voters"
         }
-        () if !axes.voter_counts.is_empty()
+        () if !config.voter_counts.is_empty()
             && !runs_only_strong
-            && axes.consistencies.iter().all(|it| it.mode != Consistency::Strong) =>
+            && config.consistencies.iter().all(|it| it.mode != Consistency::Strong) =>
         {
             "only strong mode has voters: add it to --consistency, or leave out --voters"
         }
-        () if has_session && !axes.workloads.is_empty() => {
+        () if has_session && !config.workloads.is_empty() => {
             "no client of a --workload reads its own write: leave out session or --workload"
         }
-        () if axes.workloads.contains(&Mix::Append) && !axes.read_at.is_empty() => {
+        () if config.workloads.contains(&Mix::Append) && !config.read_at.is_empty() => {
             "--workload append has no reads: leave it or --read-at out"
         }
-        () if axes.read_at.iter().any(|it| *it != ReadAt::Local)
+        () if config.read_at.iter().any(|it| *it != ReadAt::Local)
             && !runs_strong
             && !is_attached =>
         {
             "eventual mode reads only locally: add strong to --consistency, or leave out --read-at"
         }
-        () if is_attached && axes.layout.is_some() => {
+        () if is_attached && config.layout.is_some() => {
             "--shards starts its own clusters, because a running one cannot change its layout: leave out --shards \
              to measure it as it is, or leave out --attach"
         }
         () if is_attached && has_session => {
             "session needs a client that moves between peers faster than their links: leave it or --attach out"
         }
-        () if is_attached && axes.topologies.contains(&Topology::Profile) => {
+        () if is_attached && config.topologies.contains(&Topology::Profile) => {
             "a running cluster has no profile to take edges from: name another --topology"
         }
-        () if is_attached && axes.topologies.iter().any(|it| it.child_count() > Some(2)) => {
+        () if is_attached && config.topologies.iter().any(|it| it.child_count() > Some(2)) => {
             "running nodes may not know tree3 and tree4: name another --topology, or leave out --attach"
         }
-        () if is_attached && axes.methods.iter().any(|it| it.is_classic) => {
+        () if is_attached && config.methods.iter().any(|it| it.is_classic) => {
             "classic rounds need one clock for all nodes: leave out classic- or --attach"
         }
         () => return Ok(()),
@@ -498,8 +464,7 @@ fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), OptionsErr
 
 /// Checks the bounds of a point's numbers, some of which depend on its cluster's size.
 fn check_point(point: &Point) -> Result<(), OptionsError> {
-    let nodes = point.configuration.nodes;
-    check_numbers(&point.config)?;
+    let nodes = point.nodes;
     check_bounds("--down", point.conditions.down, 0, nodes - 1, "nodes, since one must stay up")?;
     check_bounds(
         "--voters",
@@ -515,7 +480,7 @@ fn check_point(point: &Point) -> Result<(), OptionsError> {
 
 /// Checks that each timed failure, from `--down NODE@START` or from the profile, can take place in this point's run.
 fn check_faults(point: &Point) -> Result<(), String> {
-    let (faults, nodes) = (point.conditions.scheduled_faults(), point.configuration.nodes);
+    let (faults, nodes) = (point.conditions.scheduled_faults(), point.nodes);
     let failing_nodes: BTreeSet<_> =
         victims(faults.clone(), &Vec::from_iter(0..nodes)).iter().map(|(node, _)| *node).collect();
     for fault in faults {
@@ -523,7 +488,7 @@ fn check_faults(point: &Point) -> Result<(), String> {
             "cannot be combined with --missed: use another profile".to_owned()
         } else if fault.node >= Some(nodes) {
             format!("names no node: they are n1 to n{nodes}, or 0 to {}", nodes - 1)
-        } else if fault.start >= point.config.issuing() {
+        } else if fault.start >= point.issuing() {
             "begins after the last write: raise --writes, or lower --rate".to_owned()
         } else if failing_nodes.len() + point.conditions.down >= nodes {
             "leaves no node for the clients: raise --nodes".to_owned()
@@ -568,8 +533,7 @@ mod tests {
             let matches = Options::augment_args(Command::new("compare"))
                 .get_matches_from(command_line.split(' '));
             let plan = Plan::of(&Options::from_arg_matches(&matches).unwrap(), None).unwrap();
-            let sizes =
-                plan.points.iter().filter(|it| it.is_strong()).map(|it| it.configuration.nodes);
+            let sizes = plan.points.iter().filter(|it| it.is_strong()).map(|it| it.nodes);
             assert_eq!(
                 (&Vec::from_iter(sizes)[..], !plan.notes.is_empty()),
                 (strong, has_note),

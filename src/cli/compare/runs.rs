@@ -13,10 +13,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::plan::Plan;
 use crate::lab::output::export::Export;
 use crate::lab::plan::point::Point;
-use crate::lab::results::finished::{Measurements, Run};
 use crate::lab::results::note::NoteKind::{Background, Failure, Warning};
+use crate::lab::results::run::{Measurements, Run};
 use crate::lab::run::{cluster, program, simulated};
-use crate::lab::summary::baseline::Baseline;
 use crate::system::{Signal, Signals};
 use crate::task;
 use crate::text::counted;
@@ -50,11 +49,10 @@ pub(super) fn export_failed(error: io::Error) -> String {
 /// program has failed.
 pub(super) async fn measure(
     plan: &Plan,
-    baseline: Option<&Baseline>,
     results: &mut Measurements,
     mut export: Option<&mut Export>,
 ) -> Result<(), String> {
-    results.command = Some(plan.command_line());
+    results.command = plan.command_line();
     results.notes.extend(plan.notes.iter().map(|it| Warning.note(it)));
     let (run_count, expected_duration) =
         (plan.points.len() * plan.config.runs, plan.expected_duration());
@@ -81,23 +79,12 @@ pub(super) async fn measure(
                     continue;
                 }
                 progress.set_message(point.to_string());
-                // The `baseline` is an earlier report to compare with. In the older release that may have written it,
-                // the same flags may have meant another experiment. So adjust the point to match, and note each
-                // adjustment once.
-                let mut adjusted_point = point.clone();
-                for note in
-                    baseline.map(|it| it.align(&mut adjusted_point, run_index)).unwrap_or_default()
-                {
-                    if !results.notes.iter().any(|it| it.text == note) {
-                        results.notes.push(Warning.note(note));
-                    }
-                }
                 let mut is_stopped = false;
                 let stop = async {
                     signals.next().await;
                     is_stopped = true;
                 };
-                let run = run_once(plan, adjusted_point, run_index, stop).await;
+                let run = run_once(plan, point.clone(), run_index, stop).await;
                 let mut run = match run.map_err(|reason| format!("{point}: {reason}")) {
                     Err(reason) if point.conditions.program.is_some() && !is_stopped => {
                         let first_line = reason.lines().next().unwrap_or_default();

@@ -142,7 +142,7 @@ fn modes_table(rows: &[Row], columns: usize) -> String {
         // Stale reads
         (true, 6),
         // Writes acknowledged within 1 s
-        (rows.iter().any(|row| row.totals.served_percent < Some(100.0)), 6),
+        (rows.iter().any(|row| row.served_percent < Some(100.0)), 6),
         // Conflicts
         (rows.iter().any(Row::has_conflicts), 9),
         // Messages per write
@@ -171,14 +171,14 @@ fn modes_table(rows: &[Row], columns: usize) -> String {
     for (heading, rows) in split_by(rows, |row| row.profile_and_size()) {
         text += &wrapped(&heading, "", columns);
         for row in rows {
-            let (ack, to_all) = (row.summary.ack_ms, row.totals.issue_to_all_ms);
+            let (ack, to_all) = (row.ack_ms, row.issue_to_all_ms);
             let times = [ack.p50, ack.p99, to_all.p50, to_all.p99]
                 .map(|it| format!(" {:>6}", format_median(it)));
             let optional_cells = [
                 with_percent_sign(row.stale_reads_cell()),
                 with_percent_sign(row.served_cell()),
                 with_percent_sign(row.conflicts_cell()),
-                format_median(row.messages_per_write()),
+                format_median(row.pooled_messages()),
                 row.older_won_cell(),
             ];
             text += &format_line(
@@ -186,7 +186,7 @@ fn modes_table(rows: &[Row], columns: usize) -> String {
                 &times.concat(),
                 optional_cells.each_ref().map(String::as_str),
             );
-            text.extend((!row.totals.complete).then(|| format!("    ^ {}\n", row.verdict_label())));
+            text.extend((!row.complete).then(|| format!("    ^ {}\n", row.verdict_label())));
         }
     }
     text + "\n"

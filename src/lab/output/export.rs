@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::lab::output::html;
-use crate::lab::results::finished::Run;
+use crate::lab::results::run::Run;
 use crate::lab::results::statistics::milliseconds;
 use crate::lab::summary::saved::Comparison;
 use crate::text::spreadsheet_cell;
@@ -56,7 +56,7 @@ impl Export {
             let Some(issued) = trace.issued_at else { continue };
             let since_issue = |at: Option<Duration>| Some(at?.saturating_sub(issued));
             let numbers =
-                [row, run.result.run, trace.planned.index, trace.planned.node, trace.planned.key];
+                [row, run.run, trace.planned.index, trace.planned.node, trace.planned.key];
             let times = [
                 Some(issued),
                 since_issue(trace.ack.map(|(acked_at, _stamp)| acked_at)),

@@ -9,4 +9,4 @@ mod layouts;
 mod network;
 mod peak;
 mod profile;
-pub mod report;
+pub(crate) mod report;

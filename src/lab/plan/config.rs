@@ -1,16 +1,14 @@
-//! The parameters of a comparison, their names, and their Cartesian product.
+//! The parameters of a comparison, and the command that repeats it.
 //!
 //! A *strategy* (`Spreading`) has two independent parts. Anti-entropy rounds (`push`, `pull`, `push-pull`) guarantee
 //! that every node gets every write. Eager push, which sends each write to the peers at once, only speeds that up. On
 //! the command line, `eager+push-pull` is eager push over push-pull rounds (a node's default), and `push-pull` is those
 //! rounds alone. In JSON they are two fields, `strategy` and `eager`.
 //!
-//! A *configuration* is one combination of consistency mode, strategy, network profile and cluster size. It is run one
-//! or more times, each *run* with its own seed. All configurations of a comparison share those seeds, so that run 2 of
-//! one faces the same load as run 2 of another.
+//! An *axis* is a parameter that takes a list of values. The module `axes` expands the lists into points.
 //!
-//! Invariant: a comparison's experiments and their load depend only on its [`CompareConfig`], on any further flags in
-//! `Axes`, and on the program's version. [`CompareConfig::command_line`] turns a `CompareConfig` back into a command.
+//! Invariant: a comparison's experiments and their load depend only on its [`CompareConfig`], and on the program's
+//! version. [`CompareConfig::command_line`] turns a `CompareConfig` back into a command.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,17 +17,29 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::lab::plan::workload::{Arrivals, Workload};
+use crate::lab::plan::mix::Mix;
+use crate::lab::plan::point::Guarantee;
+use crate::lab::plan::read_at::ReadAt;
+use crate::lab::plan::workload::Arrivals;
+use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::config::Strategy;
-use crate::protocol::profile::Profile;
+use crate::protocol::profile::topology::Topology;
+use crate::protocol::profile::{Fault, Profile};
+use crate::protocol::state::clock::Clock;
 use crate::system::advice::quoted;
 use crate::text::printable;
 
+/// The largest K of `rumor:K`. At that K, a rumor misses about one node in 60,000.
+const RUMOR_MAX: u8 = 10;
+
 /// The consistency mode under test.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
+)]
 #[serde(rename_all = "kebab-case")]
-pub enum Consistency {
+pub(crate) enum Consistency {
     /// Every node accepts writes, and all nodes eventually converge.
+    #[default]
     Eventual,
     /// Writes go through a primary, and no read is older than an acknowledged write.
     Strong,
@@ -37,73 +47,113 @@ pub enum Consistency {
 
 /// A gossip strategy: the kind of anti-entropy rounds, with or without eager push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Spreading {
+pub(crate) struct Spreading {
     /// Whether each write is also sent to the peers at once.
-    pub eager: bool,
+    pub(crate) eager: bool,
     /// In which direction the periodic rounds carry data.
-    pub strategy: Strategy,
+    pub(crate) strategy: Strategy,
 }
 
-/// The basic parameters of a comparison. The crate's own `Axes` adds the other flags, such as `--loss`.
-#[derive(Debug, Clone)]
-pub struct CompareConfig {
-    /// The modes to compare.
-    pub consistency: Vec<Consistency>,
-    /// The strategies to compare.
-    pub strategies: Vec<Spreading>,
+/// The parameters of a comparison. A list is empty if the comparison does not set that parameter. The nodes then have
+/// their default, or in a running cluster the value that they had.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CompareConfig {
     /// The network profiles to compare, and the cluster sizes for each.
-    pub links: Vec<Links>,
+    pub(crate) links: Vec<Links>,
+    /// The values of `--consistency`.
+    pub(crate) consistencies: Vec<ConsistencyChoice>,
+    /// The values of `--strategies`.
+    pub(crate) methods: Vec<GossipMethod>,
+    /// The times between two anti-entropy rounds.
+    pub(crate) intervals: Vec<Duration>,
+    /// The numbers of peers to which a write is pushed eagerly, or of partners in a classic round.
+    pub(crate) fanouts: Vec<usize>,
+    /// The loads, in writes per second over all nodes. Never empty.
+    pub(crate) rates: Vec<f64>,
+    /// Packet loss rates, in per cent.
+    pub(crate) losses: Vec<f64>,
+    /// The node failures.
+    pub(crate) failures: Vec<Down>,
+    pub(crate) topologies: Vec<Topology>,
+    /// The numbers of writes that a returning or new node has missed, and must catch up on.
+    pub(crate) missed_write_counts: Vec<usize>,
+    pub(crate) clocks: Vec<Clock>,
+    pub(crate) voter_counts: Vec<usize>,
+    /// Whether each of the `voter_counts` also sets the cluster size, so that every node votes.
+    pub(crate) all_nodes_vote: bool,
+    /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
+    /// the start.
+    pub(crate) failing_node_has_clients: bool,
+    /// Whether the network is cut in two during the load.
+    pub(crate) cuts_network: bool,
+    /// Whether a running cluster must be in eventual mode, or be switched to it.
+    pub(crate) needs_gossip: bool,
+    /// External programs that are measured in place of Quorumor's nodes.
+    pub(crate) programs: Vec<String>,
+    /// The values of `--workload`.
+    pub(crate) workloads: Vec<Mix>,
+    pub(crate) read_at: Vec<ReadAt>,
+    /// The shards and replicas of `--shards`. Each point is then measured unpartitioned too.
+    pub(crate) layout: Option<Layout>,
     /// How many writes each run issues, over all nodes.
-    pub writes: usize,
-    /// Writes per second, over all nodes.
-    pub rate: f64,
+    pub(crate) writes: usize,
     /// The distribution of the writes' issue times.
-    pub arrivals: Arrivals,
+    pub(crate) arrivals: Arrivals,
     /// How many distinct keys are written.
-    pub keys: usize,
+    pub(crate) keys: usize,
     /// The length of each value.
-    pub value_bytes: usize,
-    /// The period of each node's rounds.
-    pub interval: Duration,
-    /// The number of peers to which a write is pushed eagerly, or of partners in a classic (synchronous) round; `None`
-    /// for the default.
-    pub fanout: Option<usize>,
+    pub(crate) value_bytes: usize,
     /// How often each configuration is run.
-    pub runs: usize,
+    pub(crate) runs: usize,
     /// The base seed, from which each run's seed is derived.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// How long a run waits for convergence after its last write. A write that has not converged by then is censored:
     /// it counts as slower than all others.
-    pub deadline: Duration,
+    pub(crate) deadline: Duration,
     /// Whether the runs take place in virtual time.
-    pub simulate: bool,
+    pub(crate) simulate: bool,
 }
 
 /// A network profile, and the cluster sizes that are measured on it.
 #[derive(Debug, Clone)]
-pub struct Links {
+pub(crate) struct Links {
     /// The behaviour of the links, such as latency and loss.
-    pub profile: Arc<Profile>,
+    pub(crate) profile: Arc<Profile>,
     /// The cluster sizes: the user's, or else the profile's own, or else the defaults.
-    pub nodes: Vec<usize>,
+    pub(crate) nodes: Vec<usize>,
 }
 
-/// One combination of mode, strategy, profile and cluster size.
-#[derive(Debug, Clone)]
-pub struct Configuration {
-    /// The mode.
-    pub consistency: Consistency,
-    /// The strategy.
-    pub spreading: Spreading,
-    /// The network profile.
-    pub profile: Arc<Profile>,
-    /// The cluster's size.
-    pub nodes: usize,
+/// A value of `--consistency`: a mode, and in eventual mode what the clients additionally wait for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ConsistencyChoice {
+    pub(crate) mode: Consistency,
+    pub(crate) guarantee: Option<Guarantee>,
+}
+
+/// A value of `--strategies`: how writes spread in eventual mode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct GossipMethod {
+    /// The kind of anti-entropy rounds, and whether writes are also pushed eagerly.
+    pub(crate) spreading: Spreading,
+    /// The K of `rumor:K`. A rumor is passed to random peers, and stops with probability 1/K at each peer that already
+    /// has the write.
+    pub(crate) rumor_k: Option<u8>,
+    /// Whether rounds are those of textbooks: all nodes start them at the same instants, with random partners.
+    pub(crate) is_classic: bool,
+}
+
+/// A value of `--down`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Down {
+    /// This many random nodes are down from the start of the load.
+    Random(usize),
+    /// One given node, or the primary, fails at a given time.
+    Chosen(Fault),
 }
 
 /// An error in parsing a strategy or a consistency mode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
+pub(crate) enum ConfigError {
     /// No strategy has this name.
     #[error(
         "{0:?} is not a strategy: expected push, pull or push-pull, each with or without \
@@ -116,126 +166,91 @@ pub enum ConfigError {
 }
 
 impl CompareConfig {
-    /// How long a run issues writes.
-    pub fn issuing(&self) -> Duration {
-        Duration::from_secs_f64(self.writes as f64 / self.rate)
-    }
-
-    /// Returns all configurations in run order. The most closely compared parameters (mode, then strategy) vary
-    /// fastest. They are thus measured back to back, and a machine that slows down affects them alike.
-    pub fn configurations(&self) -> Vec<Configuration> {
-        let mut configurations = Vec::new();
-        for links in &self.links {
-            for nodes in &links.nodes {
-                for (strategy_index, spreading) in self.strategies.iter().enumerate() {
-                    for consistency in &self.consistency {
-                        // Voters get strong writes from the log and not by gossip, so one strategy is enough.
-                        if *consistency == Consistency::Strong && strategy_index > 0 {
-                            continue;
-                        }
-                        configurations.push(Configuration {
-                            consistency: *consistency,
-                            spreading: *spreading,
-                            profile: Arc::clone(&links.profile),
-                            nodes: *nodes,
-                        });
-                    }
-                }
-            }
-        }
-        configurations
-    }
-
-    /// The load of run `run` (from 0) in a cluster of `nodes`.
-    pub fn workload(&self, nodes: usize, run: usize) -> Workload {
-        Workload {
-            writes: self.writes,
-            rate: self.rate,
-            arrivals: self.arrivals,
-            nodes,
-            keys: self.keys,
-            value_bytes: self.value_bytes,
-            seed: self.run_seed(run),
-        }
-    }
-
-    /// Returns the seed of run `run` (from 0). Run 0 uses the base seed itself. To repeat one run of a long comparison
-    /// alone, pass its seed as `--seed`, with `--runs 1`.
-    pub fn run_seed(&self, run: usize) -> u64 {
-        self.seed.wrapping_add(RUN_SEED_STEP.wrapping_mul(run as u64))
-    }
-
-    /// The command that repeats this comparison, every parameter spelt out.
-    pub fn command_line(&self) -> String {
-        let mut command = format!(
-            "quorumor compare --consistency {} --strategies {} --profiles {}{} \
-             --writes {} --rate {} --keys {} --values {} --interval {} --runs {} --seed {} \
-             --deadline {}",
-            comma_separated(&self.consistency),
-            comma_separated(&self.strategies),
-            self.links
-                .iter()
-                .map(|links| quoted(&printable(links.profile.name())))
-                .collect::<Vec<_>>()
-                .join(","),
-            self.nodes_flag(),
-            self.writes,
-            self.rate,
-            self.keys,
-            self.value_bytes,
-            duration_argument(self.interval),
-            self.runs,
-            self.seed,
-            duration_argument(self.deadline),
-        );
-        if let Some(fanout) = self.fanout {
-            command.push_str(&format!(" --fanout {fanout}"));
-        }
-        if self.arrivals == Arrivals::Even {
-            command.push_str(" --even");
-        }
-        if self.simulate {
-            command.push_str(" --simulate");
-        }
-        command
-    }
-
-    /// Returns the flag that reproduces the cluster sizes: `--nodes` if all profiles have the same sizes.
-    ///
-    /// If the sizes differ, the user cannot have given `--nodes`. Each profile then has its own size or the default
-    /// sizes, and will have them again without the flag. Only `--quick` must be repeated, because it changes the
-    /// defaults.
-    fn nodes_flag(&self) -> String {
-        let profile_size = |links: &Links| links.profile.nodes().map(|nodes| vec![nodes]);
-        let profile_with_default_sizes =
-            self.links.iter().find(|links| profile_size(links).as_ref() != Some(&links.nodes));
+    /// Returns the command that repeats the comparison, with only the flags whose names `includes_flag` accepts.
+    pub(crate) fn command_line(&self, includes_flag: impl Fn(&str) -> bool) -> String {
+        let profiles = self.links.iter().map(|links| quoted(&printable(links.profile.name())));
         let first_sizes = self.links.first().map_or(&[][..], |links| &links.nodes);
-        if self.links.iter().all(|links| links.nodes == first_sizes) {
-            format!(" --nodes {}", comma_separated(first_sizes))
-        } else {
-            let is_quick =
-                profile_with_default_sizes.is_some_and(|links| links.nodes == NODES_QUICK);
-            if is_quick { " --quick".to_owned() } else { String::new() }
-        }
+        // If the sizes differ, the user cannot have given `--nodes`. Each profile then has its own size or the default
+        // sizes, and will have them again without the flag. Only `--quick` must be repeated, because it changes the
+        // defaults.
+        let has_same_sizes = self.links.iter().all(|links| links.nodes == first_sizes);
+        let has_quick_sizes = |links: &Links| {
+            links.nodes == NODES_QUICK
+                && links.profile.nodes().is_none_or(|own| links.nodes != [own])
+        };
+        let clocks = if self.clocks == [Clock::default()] { &[][..] } else { &self.clocks };
+        // Each gives the text that follows a flag's name, or `None` to leave the flag out.
+        let value = |value: &dyn fmt::Display| Some(format!(" {value}"));
+        let list = |list: String| value(&list).filter(|_| !list.is_empty());
+        let switch = |is_on: bool| is_on.then(String::new);
+        let flags = [
+            ("consistency", list(comma_separated(&self.consistencies))),
+            ("strategies", list(comma_separated(&self.methods))),
+            ("profiles", list(comma_separated(profiles))),
+            (
+                "nodes",
+                list(comma_separated(first_sizes))
+                    .filter(|_| has_same_sizes && !self.all_nodes_vote),
+            ),
+            ("quick", switch(!has_same_sizes && self.links.iter().any(has_quick_sizes))),
+            // `--missed` sets the number of writes.
+            ("writes", value(&self.writes).filter(|_| self.missed_write_counts.is_empty())),
+            ("rate", list(comma_separated(&self.rates))),
+            ("keys", value(&self.keys)),
+            ("values", value(&self.value_bytes)),
+            (
+                "interval",
+                list(comma_separated(self.intervals.iter().copied().map(duration_argument))),
+            ),
+            ("runs", value(&self.runs)),
+            ("seed", value(&self.seed)),
+            ("deadline", value(&duration_argument(self.deadline))),
+            ("fanout", list(comma_separated(&self.fanouts))),
+            ("even", switch(self.arrivals == Arrivals::Even)),
+            ("simulate", switch(self.simulate)),
+            ("loss", list(comma_separated(self.losses.iter().map(|it| format!("{it}%"))))),
+            ("voters", list(comma_separated(&self.voter_counts))),
+            ("down", list(comma_separated(&self.failures))),
+            ("topology", list(comma_separated(&self.topologies))),
+            ("missed", list(comma_separated(&self.missed_write_counts))),
+            ("clock", list(comma_separated(clocks))),
+            ("workload", list(comma_separated(&self.workloads))),
+            ("read-at", list(comma_separated(&self.read_at))),
+        ];
+        let mut command = "quorumor compare".to_owned();
+        let flags = flags.into_iter().filter(|(name, _)| includes_flag(name));
+        command.extend(flags.filter_map(|(name, text)| Some(format!(" --{name}{}", text?))));
+        command.extend(
+            self.programs.iter().map(|it| format!(" --program {}", quoted(&printable(it)))),
+        );
+        command.extend(self.layout.map(|layout| format!(" {layout}")));
+        command
     }
 }
 
-/// The difference between the seeds of consecutive runs. Comparisons whose base seeds differ by less share no run.
-const RUN_SEED_STEP: u64 = 1_000_000_007;
+/// The time between rounds, unless a comparison sets it.
+pub(crate) const INTERVAL_DEFAULT: Duration = Duration::from_millis(100);
 
 /// The default cluster sizes, if neither the user nor the profile gives any.
-pub const NODES_ASSUMED: &[usize] = &[3, 5];
+pub(crate) const NODES_ASSUMED: &[usize] = &[3, 5];
 
 /// The default cluster sizes with `--quick`.
-pub const NODES_QUICK: &[usize] = &[5];
+pub(crate) const NODES_QUICK: &[usize] = &[5];
+
+/// Gives an axis its `defaults`, unless it has values.
+pub(crate) fn fill_if_empty<T>(axis: &mut Vec<T>, defaults: impl IntoIterator<Item = T>) {
+    if axis.is_empty() {
+        axis.extend(defaults);
+    }
+}
 
 /// Formats a duration without spaces, as a command-line value.
-pub(in crate::lab) fn duration_argument(duration: Duration) -> String {
+pub(crate) fn duration_argument(duration: Duration) -> String {
     humantime::format_duration(duration).to_string().replace(' ', "")
 }
 
-pub(in crate::lab) fn comma_separated<T: fmt::Display>(items: &[T]) -> String {
-    items.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+pub(crate) fn comma_separated(items: impl IntoIterator<Item = impl fmt::Display>) -> String {
+    Vec::from_iter(items.into_iter().map(|it| it.to_string())).join(",")
 }
 
 impl FromStr for Spreading {
@@ -255,13 +270,6 @@ impl FromStr for Spreading {
 impl fmt::Display for Spreading {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", if self.eager { "eager+" } else { "" }, self.strategy)
-    }
-}
-
-impl fmt::Display for Configuration {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { consistency, spreading, profile, nodes } = self;
-        write!(f, "{consistency} {spreading}, {}, {nodes} nodes", printable(profile.name()))
     }
 }
 
@@ -286,6 +294,82 @@ impl fmt::Display for Consistency {
     }
 }
 
+impl From<Consistency> for ConsistencyChoice {
+    fn from(mode: Consistency) -> Self {
+        Self { mode, guarantee: None }
+    }
+}
+
+impl From<Spreading> for GossipMethod {
+    fn from(spreading: Spreading) -> Self {
+        Self { spreading, rumor_k: None, is_classic: false }
+    }
+}
+
+impl FromStr for ConsistencyChoice {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut guarantees = [Guarantee::Session, Guarantee::Majority].into_iter();
+        match guarantees.find(|it| it.to_string().eq_ignore_ascii_case(text.trim())) {
+            None => text.parse::<Consistency>().map(Self::from).map_err(|error| {
+                format!("{error}, or a way to use eventual mode: session or majority")
+            }),
+            guarantee => Ok(Self { mode: Consistency::Eventual, guarantee }),
+        }
+    }
+}
+
+impl FromStr for GossipMethod {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let name = text.trim().to_ascii_lowercase();
+        if let Some(strategy) = name.strip_prefix("classic-").and_then(|it| it.parse().ok()) {
+            return Ok(Self { is_classic: true, ..Spreading { eager: false, strategy }.into() });
+        }
+        let Some(k) = name.strip_prefix("rumor:").or(name.strip_prefix("rumour:")) else {
+            return text
+                .parse::<Spreading>()
+                .map(Self::from)
+                .map_err(|error| format!("{error}, or with classic- in front, or rumor:K"));
+        };
+        let rumor_k = k.parse().ok().filter(|k| (1..=RUMOR_MAX).contains(k));
+        let spreading = Spreading { eager: true, strategy: Strategy::PushPull };
+        rumor_k
+            .map(|_| Self { rumor_k, ..spreading.into() })
+            .ok_or(format!("the K of rumor:K is from 1 to {RUMOR_MAX}"))
+    }
+}
+
+impl fmt::Display for ConsistencyChoice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.guarantee {
+            Some(guarantee) => guarantee.fmt(f),
+            None => self.mode.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for GossipMethod {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.rumor_k {
+            Some(k) => write!(f, "rumor:{k}"),
+            None if self.is_classic => write!(f, "classic-{}", self.spreading),
+            None => self.spreading.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for Down {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Random(count) => count.fmt(f),
+            Self::Chosen(fault) => write!(f, "{fault:#}"),
+        }
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
@@ -297,20 +381,18 @@ pub(crate) mod tests {
     /// A configuration with two strategies, one profile and two sizes, shared by the lab's tests.
     pub(crate) fn small_config() -> CompareConfig {
         CompareConfig {
-            consistency: vec![Consistency::Eventual],
-            strategies: vec!["eager+push-pull".parse().unwrap(), "pull".parse().unwrap()],
+            consistencies: vec![Consistency::Eventual.into()],
+            methods: vec!["eager+push-pull".parse().unwrap(), "pull".parse().unwrap()],
             links: vec![links("lan", &[3, 5])],
             writes: 200,
-            rate: 100.0,
-            arrivals: Arrivals::Poisson,
+            rates: vec![100.0],
             keys: 50,
             value_bytes: 100,
-            interval: Duration::from_millis(100),
-            fanout: None,
+            intervals: vec![Duration::from_millis(100)],
             runs: 2,
             seed: 42,
             deadline: Duration::from_secs(10),
-            simulate: false,
+            ..CompareConfig::default()
         }
     }
 
@@ -329,7 +411,7 @@ pub(crate) mod tests {
     #[test]
     fn strategies_vary_faster_than_cluster_sizes() {
         let found: Vec<String> = small_config()
-            .configurations()
+            .points()
             .iter()
             .map(|point| format!("{} {} {}", point.profile.name(), point.nodes, point.spreading))
             .collect();
@@ -343,7 +425,7 @@ pub(crate) mod tests {
     #[test]
     fn the_command_line_has_every_parameter() {
         assert_eq!(
-            small_config().command_line(),
+            small_config().command_line(|_| true),
             "quorumor compare --consistency eventual --strategies eager+push-pull,pull \
              --profiles lan --nodes 3,5 --writes 200 --rate 100 --keys 50 --values 100 \
              --interval 100ms --runs 2 --seed 42 --deadline 10s"
@@ -352,13 +434,13 @@ pub(crate) mod tests {
         let profile = Arc::new(Profile::parse("my links.toml", text).unwrap());
         let config = CompareConfig {
             links: vec![Links { profile, nodes: vec![2] }],
-            fanout: Some(4),
+            fanouts: vec![4],
             arrivals: Arrivals::Even,
             simulate: true,
-            interval: Duration::from_millis(1_500),
+            intervals: vec![Duration::from_millis(1_500)],
             ..small_config()
         };
-        let command = config.command_line();
+        let command = config.command_line(|_| true);
         let quote = if cfg!(windows) { '"' } else { '\'' };
         assert!(command.contains(&format!("--profiles {quote}my links.toml{quote}")), "{command}");
         assert!(command.contains("--interval 1s500ms"), "{command}");

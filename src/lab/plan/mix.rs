@@ -20,7 +20,7 @@ pub(in crate::lab) const APPENDED_BYTES: &[u8] = b"0123456789";
 const ZIPF_EXPONENT: f64 = 0.99;
 
 /// How many ranks YCSB draws from, whatever the number of keys.
-pub(super) const YCSB_RANKS: f64 = 1e10;
+pub(in crate::lab) const YCSB_RANKS: f64 = 1e10;
 
 /// `Zipf` assigns at least this many of the most popular ranks to keys one by one. The weight of the other ranks is
 /// divided evenly among all keys.
@@ -60,16 +60,12 @@ impl Mix {
     }
 
     /// Turns the planned `SET`s of a workload into this mix's operations. Returns `[writes, reads]`, each in order of
-    /// time and numbered from 0. `rank_count` is as in `Zipf::new`.
+    /// time and numbered from 0.
     ///
     /// The share of reads is exact, so that all runs have the same number of writes.
-    pub(in crate::lab) fn plan_operations(
-        self,
-        workload: &Workload,
-        rank_count: Option<f64>,
-    ) -> [Vec<PlannedWrite>; 2] {
+    pub(in crate::lab) fn plan_operations(self, workload: &Workload) -> [Vec<PlannedWrite>; 2] {
         let mut rng = fastrand::Rng::with_seed(workload.seed).fork();
-        let (zipf, mut writes) = (Zipf::new(workload.keys, rank_count), workload.plan());
+        let (zipf, mut writes) = (Zipf::new(workload.keys), workload.plan());
         for operation in &mut writes {
             match self {
                 // One node appends to one key.
@@ -103,22 +99,18 @@ pub(crate) struct Zipf {
 }
 
 impl Zipf {
-    /// Creates a distribution that hashes `rank_count` ranks onto the keys. With `None` each key has one rank, as in
-    /// reports before format version 8.
-    pub(crate) fn new(keys: usize, rank_count: Option<f64>) -> Self {
+    /// Creates a distribution that hashes `YCSB_RANKS` ranks onto the keys.
+    pub(crate) fn new(keys: usize) -> Self {
         let weight = |rank: usize| (rank as f64).powf(-ZIPF_EXPONENT);
-        let mut weights = Vec::from_iter((1..=keys).map(weight));
-        if let Some(rank_count) = rank_count {
-            // Hash only the first ranks. The others are so many and weigh so little that each key gets an equal share
-            // of their total, which an integral approximates.
-            let hashed_rank_count = keys.max(HASHED_RANKS_MIN);
-            let integral =
-                |rank: f64| (rank + 0.5).powf(1.0 - ZIPF_EXPONENT) / (1.0 - ZIPF_EXPONENT);
-            weights.fill((integral(rank_count) - integral(hashed_rank_count as f64)) / keys as f64);
-            // A generator with a fixed seed serves as the hash from ranks to keys.
-            let mut hash = fastrand::Rng::with_seed(0);
-            (1..=hashed_rank_count).for_each(|rank| weights[hash.usize(..keys)] += weight(rank));
-        }
+        // Hash only the first ranks. The others are so many and weigh so little that each key gets an equal share of
+        // their total, which an integral approximates.
+        let hashed_rank_count = keys.max(HASHED_RANKS_MIN);
+        let integral = |rank: f64| (rank + 0.5).powf(1.0 - ZIPF_EXPONENT) / (1.0 - ZIPF_EXPONENT);
+        let mut weights =
+            vec![(integral(YCSB_RANKS) - integral(hashed_rank_count as f64)) / keys as f64; keys];
+        // A generator with a fixed seed serves as the hash from ranks to keys.
+        let mut hash = fastrand::Rng::with_seed(0);
+        (1..=hashed_rank_count).for_each(|rank| weights[hash.usize(..keys)] += weight(rank));
         (1..keys).for_each(|key| weights[key] += weights[key - 1]);
         Self { cumulative_weights: weights }
     }
@@ -135,17 +127,15 @@ mod tests {
     use super::*;
 
     /// The two hottest ranks have the weights 1 and 0.503. With YCSB's ranks the total weight is 26.47, and each key
-    /// gets about 0.1 % more from later ranks. With 1,000 ranks the total is 7.73.
+    /// gets about 0.1 % more from later ranks.
     #[test]
     fn the_hottest_of_1000_keys_get_the_shares_of_their_ranks() {
-        for (ranks, expected) in [(Some(YCSB_RANKS), [39_000, 20_000]), (None, [129_400, 65_100])] {
-            let (zipf, mut rng) = (Zipf::new(1_000, ranks), fastrand::Rng::with_seed(1));
-            let mut counts = [0u32; 1_000];
-            (0..1_000_000).for_each(|_| counts[zipf.sample(&mut rng)] += 1);
-            counts.sort_unstable();
-            for (count, expected) in counts.into_iter().rev().zip(expected) {
-                assert!(count.abs_diff(expected) < 1_200, "{count} with {ranks:?}");
-            }
+        let (zipf, mut rng) = (Zipf::new(1_000), fastrand::Rng::with_seed(1));
+        let mut counts = [0u32; 1_000];
+        (0..1_000_000).for_each(|_| counts[zipf.sample(&mut rng)] += 1);
+        counts.sort_unstable();
+        for (count, expected) in counts.into_iter().rev().zip([39_000, 20_000]) {
+            assert!(count.abs_diff(expected) < 1_200, "{count}");
         }
     }
 }

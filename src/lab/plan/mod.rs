@@ -3,11 +3,11 @@
 
 pub(crate) mod axes;
 pub(crate) mod challenge;
-pub mod config;
+pub(crate) mod config;
 pub(crate) mod defaults;
 pub(crate) mod mix;
 pub(crate) mod peak;
 pub(crate) mod point;
 pub(crate) mod read_at;
 pub(crate) mod shape;
-pub mod workload;
+pub(crate) mod workload;

@@ -12,7 +12,7 @@ use std::{fmt, iter};
 use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::config::Consistency;
-use crate::lab::plan::mix::{Mix, YCSB_RANKS, Zipf};
+use crate::lab::plan::mix::{Mix, Zipf};
 use crate::lab::plan::shape::{Scheme, Shape};
 use crate::protocol::model::config::Durability;
 use crate::protocol::transfer::VALUE_BYTES_MIN;
@@ -141,8 +141,7 @@ impl Load {
 
     /// Returns the pipelines that clients repeat during the load.
     pub(in crate::lab) fn load_pipelines(&self, routes: &Routes, workload: Mix) -> Vec<Pipeline> {
-        let (zipf, mut rng) =
-            (Zipf::new(self.keys, Some(YCSB_RANKS)), fastrand::Rng::with_seed(self.seed).fork());
+        let (zipf, mut rng) = (Zipf::new(self.keys), fastrand::Rng::with_seed(self.seed).fork());
         let length = self.requests.min(SEQUENCE_BYTES_MAX / self.value_bytes.max(1));
         let draw = || (zipf.sample(&mut rng), rng.f64() < workload.read_share());
         self.encode(routes, iter::repeat_with(draw).take(length))

@@ -1,8 +1,5 @@
 //! Defines a *point*: one configuration that `compare` measures, with one value for each parameter that it can vary.
 //! Runs on real, simulated and attached (already running) clusters all take a `Point`.
-//!
-//! Most of its parameters are in three types. `CompareConfig` has the load, `Configuration` the mode, strategy, network
-//! profile and cluster size, and `Conditions` the optional rest, such as failures.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,16 +8,17 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::lab::format::plain;
-use crate::lab::plan::config::{CompareConfig, Configuration, Consistency};
+use crate::lab::plan::config::{CompareConfig, Consistency, INTERVAL_DEFAULT, Spreading};
 use crate::lab::plan::mix::Mix;
 use crate::lab::plan::read_at::ReadAt;
 use crate::lab::plan::shape::Shape;
+use crate::lab::plan::workload::{Arrivals, Workload};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::gossip::overlay::Overlay;
-use crate::protocol::model::config::{Durability, VOTERS_DEFAULT};
+use crate::protocol::model::config::{Durability, Strategy, VOTERS_DEFAULT};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::profile::Fault;
 use crate::protocol::profile::topology::{Graph, Topology};
+use crate::protocol::profile::{Fault, Profile};
 use crate::protocol::state::clock::Clock;
 use crate::text::printable;
 
@@ -30,13 +28,28 @@ const DRAWN_NODES_MAX: usize = 50;
 /// The profile name that stands for an attached cluster's own network.
 pub(in crate::lab) const ATTACHED_PROFILE_NAME: &str = "attached";
 
-/// One measured configuration.
+/// The difference between the seeds of consecutive runs. Comparisons whose base seeds differ by less share no run.
+const RUN_SEED_STEP: u64 = 1_000_000_007;
+
+/// One measured configuration. `CompareConfig` describes the parameters.
 #[derive(Debug, Clone)]
 pub(crate) struct Point {
-    /// The workload, interval and fan-out. Its lists of modes, strategies and links are not used.
-    pub(crate) config: CompareConfig,
-    /// The mode, strategy, network profile and cluster size.
-    pub(crate) configuration: Configuration,
+    pub(crate) consistency: Consistency,
+    pub(crate) spreading: Spreading,
+    pub(crate) profile: Arc<Profile>,
+    pub(crate) nodes: usize,
+    pub(crate) interval: Duration,
+    /// `None` stands for the nodes' default.
+    pub(crate) fanout: Option<usize>,
+    pub(crate) writes: usize,
+    pub(crate) rate: f64,
+    pub(crate) arrivals: Arrivals,
+    pub(crate) keys: usize,
+    pub(crate) value_bytes: usize,
+    pub(crate) runs: usize,
+    pub(crate) seed: u64,
+    pub(crate) deadline: Duration,
+    pub(crate) simulate: bool,
     /// The kind of clock that stamps writes.
     pub(crate) clock: Clock,
     /// The point's scheme, with its numbers of shards and replicas: replicated, partitioned, or both (several shards,
@@ -49,22 +62,14 @@ pub(crate) struct Point {
     pub(in crate::lab) has_distinct_keys: bool,
     /// Whether an extra node was added to serve as a non-voter.
     pub(in crate::lab) has_non_voter: bool,
-    /// Whether the last node joins after the others have formed the cluster. In an unpartitioned cluster it then does
-    /// not vote.
-    pub(in crate::lab) starts_after_forming: bool,
     /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
     /// the start. In an attached run, the user causes the failure.
     pub(in crate::lab) failing_node_has_clients: bool,
     /// Whether the experiment cuts the network in two. A running cluster has no profile that would say so.
     pub(in crate::lab) cuts_network: bool,
-    /// Whether the first run also records the pictures and the evidence that a report's answer needs.
-    pub(in crate::lab) is_for_report: bool,
-    /// A YCSB workload picks a key by drawing a popularity rank from a Zipf distribution, and hashing it onto a key.
-    /// This is the number of ranks; see `mix`.
-    pub(in crate::lab) zipf_ranks: Option<f64>,
 }
 
-/// The parameters that [`Configuration`] lacks, in the form that the JSON report stores.
+/// The optional parameters of a point. Its runs and its row in the report carry them along, and JSON and CSV show them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Conditions {
@@ -100,15 +105,6 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    /// Returns these conditions as release 0.4.0 stored them, to find matching rows in its reports. That release wrote
-    /// a failure of node 0 as `primary`.
-    pub(in crate::lab) fn as_stored_by_0_4(&self) -> Self {
-        let in_old_notation =
-            |fault: Fault| Fault { node: fault.node.filter(|node| *node > 0), ..fault }.to_string();
-        let faults: Vec<_> = self.scheduled_faults().into_iter().map(in_old_notation).collect();
-        Self { faults: self.faults.as_ref().map(|_| faults.join(" ")), ..self.clone() }
-    }
-
     /// The store or program that is measured in place of Quorumor's nodes.
     pub(in crate::lab) fn external_system(&self) -> Option<&str> {
         self.store.as_deref().or(self.program.as_deref())
@@ -157,28 +153,75 @@ pub(crate) enum Joiner {
 }
 
 impl Point {
-    /// Creates a point with default conditions, except for the topology and node failures that the profile sets.
-    pub(crate) fn new(config: &CompareConfig, configuration: &Configuration) -> Self {
-        let topology = match configuration.consistency {
-            Consistency::Eventual => Topology::of(&configuration.profile),
+    /// Creates a point with the first interval, fan-out and rate of `config`. It has the default conditions, except for
+    /// the topology and node failures that the profile sets.
+    pub(crate) fn new(
+        config: &CompareConfig,
+        consistency: Consistency,
+        spreading: Spreading,
+        profile: Arc<Profile>,
+        nodes: usize,
+    ) -> Self {
+        let topology = match consistency {
+            Consistency::Eventual => Topology::of(&profile),
             Consistency::Strong => Topology::Mesh,
         };
         let mut point = Self {
-            config: config.clone(),
-            configuration: configuration.clone(),
+            consistency,
+            spreading,
+            profile: Arc::clone(&profile),
+            nodes,
+            interval: config.intervals.first().copied().unwrap_or(INTERVAL_DEFAULT),
+            fanout: config.fanouts.first().copied(),
+            writes: config.writes,
+            rate: config.rates[0],
+            arrivals: config.arrivals,
+            keys: config.keys,
+            value_bytes: config.value_bytes,
+            runs: config.runs,
+            seed: config.seed,
+            deadline: config.deadline,
+            simulate: config.simulate,
             clock: Clock::default(),
             shape: None,
             has_distinct_keys: false,
             has_non_voter: false,
-            starts_after_forming: false,
-            failing_node_has_clients: false,
-            cuts_network: false,
-            is_for_report: false,
-            zipf_ranks: None,
+            failing_node_has_clients: config.failing_node_has_clients,
+            cuts_network: config.cuts_network,
             conditions: Conditions { topology, ..Conditions::default() },
         };
-        configuration.profile.faults.iter().for_each(|fault| point.add_fault(*fault));
+        profile.faults.iter().for_each(|fault| point.add_fault(*fault));
         point
+    }
+
+    /// Creates a point for another store or a user's program. Its mode and strategy are placeholders.
+    pub(in crate::lab) fn external(
+        config: &CompareConfig,
+        profile: Arc<Profile>,
+        nodes: usize,
+    ) -> Self {
+        let spreading = Spreading { eager: true, strategy: Strategy::PushPull };
+        Self::new(config, Consistency::Eventual, spreading, profile, nodes)
+    }
+
+    /// How long a run issues writes.
+    pub(crate) fn issuing(&self) -> Duration {
+        Duration::from_secs_f64(self.writes as f64 / self.rate)
+    }
+
+    /// The load of run `run` (from 0), spread over `nodes` writers.
+    pub(in crate::lab) fn workload(&self, nodes: usize, run: usize) -> Workload {
+        let Self { writes, rate, arrivals, keys, value_bytes, .. } = *self;
+        Workload { writes, rate, arrivals, nodes, keys, value_bytes, seed: self.run_seed(run) }
+    }
+
+    /// Returns the seed of run `run` (from 0). All points share these seeds, so that run 2 of one faces the same load
+    /// as run 2 of another.
+    ///
+    /// Run 0 uses the base seed itself. To repeat one run of a long comparison alone, pass its seed as `--seed`, with
+    /// `--runs 1`.
+    pub(in crate::lab) fn run_seed(&self, run: usize) -> u64 {
+        self.seed.wrapping_add(RUN_SEED_STEP.wrapping_mul(run as u64))
     }
 
     pub(in crate::lab) fn add_fault(&mut self, fault: Fault) {
@@ -203,26 +246,23 @@ impl Point {
         };
         self.is_drawn()
             && self.conditions == plain
-            && self.configuration.profile.first_cut().is_none()
+            && self.profile.first_cut().is_none()
             && !self.has_attached_outage()
     }
 
     /// Whether run number `run` gets a `FaultTimeline`: a node fails or the network is cut during its load.
     pub(in crate::lab) fn has_fault_timeline(&self, run: usize) -> bool {
         let has_fault = self.conditions.faults.is_some() || self.has_attached_outage();
-        self.is_for_report
-            && run == 0
-            && (has_fault || self.has_cut())
-            && self.conditions.joiner.is_none()
+        run == 0 && (has_fault || self.has_cut()) && self.conditions.joiner.is_none()
     }
 
     fn is_drawn(&self) -> bool {
-        let live_nodes = self.configuration.nodes.saturating_sub(self.conditions.down);
-        self.is_for_report && (2..=DRAWN_NODES_MAX).contains(&live_nodes)
+        let live_nodes = self.nodes.saturating_sub(self.conditions.down);
+        (2..=DRAWN_NODES_MAX).contains(&live_nodes)
     }
 
     fn has_cut(&self) -> bool {
-        self.configuration.profile.first_cut().is_some_and(|at| at < self.config.issuing())
+        self.profile.first_cut().is_some_and(|at| at < self.issuing())
     }
 
     /// Whether any node fails or is absent, or any link is cut, during the load.
@@ -237,11 +277,11 @@ impl Point {
     /// Whether this is a run on an attached cluster during which machines fail or are cut off.
     pub(in crate::lab) fn has_attached_outage(&self) -> bool {
         (self.failing_node_has_clients || self.cuts_network)
-            && self.configuration.profile.name() == ATTACHED_PROFILE_NAME
+            && self.profile.name() == ATTACHED_PROFILE_NAME
     }
 
     pub(crate) fn is_strong(&self) -> bool {
-        self.configuration.consistency == Consistency::Strong
+        self.consistency == Consistency::Strong
     }
 
     /// Returns the shards and replicas of a partitioned cluster, or `None` for an unpartitioned one.
@@ -249,9 +289,20 @@ impl Point {
         self.shape.and_then(Shape::layout)
     }
 
+    /// Whether the last node joins after the others have formed the cluster. In an unpartitioned cluster it then does
+    /// not vote.
+    ///
+    /// A new node always does. In strong mode, unless layouts are compared, so does a returning node at its first
+    /// join. Both kinds then catch up as non-voters from the same voters, so their times can be compared.
+    pub(in crate::lab) fn starts_after_forming(&self) -> bool {
+        self.conditions
+            .joiner
+            .is_some_and(|it| it == Joiner::New || self.is_strong() && self.shape.is_none())
+    }
+
     /// Returns the number of nodes that bootstrap the cluster, which excludes a node that starts after it has formed.
     pub(in crate::lab) fn initial_node_count(&self) -> usize {
-        self.configuration.nodes - usize::from(self.starts_after_forming)
+        self.nodes - usize::from(self.starts_after_forming())
     }
 
     /// Returns the number of voters that the cluster is asked to have in strong mode.
@@ -275,12 +326,12 @@ impl Point {
     pub(crate) fn lacks_non_voter(&self) -> bool {
         let odd_voter_count = (self.voter_count().max(1) - 1) | 1;
         self.conditions.read_at == Some(ReadAt::NonVoter)
-            && self.layout().map_or(odd_voter_count, Layout::replicas) >= self.configuration.nodes
+            && self.layout().map_or(odd_voter_count, Layout::replicas) >= self.nodes
     }
 
     /// Returns which nodes gossip with each other, or `None` for a full mesh.
     pub(in crate::lab) fn graph(&self) -> Option<Graph> {
-        self.conditions.topology.graph(self.configuration.nodes, &self.configuration.profile)
+        self.conditions.topology.graph(self.nodes, &self.profile)
     }
 
     /// Returns the nodes' settings for experimental gossip: along a graph, by rumor or in classic rounds. `ids` has
@@ -314,7 +365,7 @@ impl Point {
     /// Estimates the work of a simulation that does not depend on the writes. Returns the number of node pairs for
     /// which it keeps state, and the number of roster entries in all handshakes.
     fn pairwise_overhead(&self) -> (f64, f64) {
-        let (nodes, profile) = (self.configuration.nodes as f64, &self.configuration.profile);
+        let (nodes, profile) = (self.nodes as f64, &self.profile);
         let has_roster =
             self.is_strong() || self.shape.is_some() || self.conditions.joiner.is_some();
         let all_pairs_have_state =
@@ -337,14 +388,14 @@ impl Point {
         const PER_REAL_NODE: f64 = 0.04;
         const PER_REAL_LINK: f64 = 0.005;
 
-        let (nodes, writes) = (self.configuration.nodes as f64, self.config.writes as f64);
+        let (nodes, writes) = (self.nodes as f64, self.writes as f64);
         let (pairs, roster_entries) = self.pairwise_overhead();
-        let seconds = if self.config.simulate {
+        let seconds = if self.simulate {
             nodes * writes * PER_WRITE_AND_NODE
                 + pairs * PER_PAIR
                 + roster_entries * PER_ROSTER_ENTRY
         } else {
-            self.config.issuing().as_secs_f64()
+            self.issuing().as_secs_f64()
                 + PER_REAL_RUN
                 + nodes * (PER_REAL_NODE + nodes * PER_REAL_LINK)
         };
@@ -363,18 +414,18 @@ impl Point {
         const PER_PAIR: f64 = 1e3;
         const PER_ROSTER_ENTRY: f64 = 140.0;
 
-        let CompareConfig { writes, keys, value_bytes, .. } = &self.config;
+        let Self { writes, keys, value_bytes, .. } = self;
         let (pairs, roster_entries) = self.pairwise_overhead();
         // If a node misses the load (`joiner`), `keys` values are preloaded, and each write then adds a key of its own.
         let stored_values =
             if self.conditions.joiner.is_some() { writes + keys } else { *writes.min(keys) };
-        let origins = self.configuration.nodes.min(*writes);
+        let origins = self.nodes.min(*writes);
         let node_bytes = EMPTY_NODE
             + PER_KEY * *keys as f64
             + PER_WRITE * *writes as f64
             + PER_ORIGIN * origins as f64
             + stored_values as f64 * (PER_STORED_VALUE + value_bytes) as f64;
-        let nodes = self.configuration.nodes as f64;
+        let nodes = self.nodes as f64;
         (nodes * node_bytes + pairs * PER_PAIR + roster_entries * PER_ROSTER_ENTRY) as u64
     }
 }
@@ -399,7 +450,8 @@ impl fmt::Display for Point {
             self.conditions.read_at.map(|it| format!("read {}", it.phrase())),
             self.shape.map(|shape| shape.to_string()),
         ];
-        write!(f, "{}", self.configuration)?;
+        let Self { consistency, spreading, profile, nodes, .. } = self;
+        write!(f, "{consistency} {spreading}, {}, {nodes} nodes", printable(profile.name()))?;
         details.iter().flatten().try_for_each(|part| write!(f, ", {part}"))
     }
 }

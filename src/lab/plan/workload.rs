@@ -23,9 +23,10 @@
 use std::time::Duration;
 
 /// The distribution of the writes' issue times.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Arrivals {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Arrivals {
     /// A Poisson process, as from many independent clients.
+    #[default]
     Poisson,
     /// One every `1 / rate`, beginning half such a step after the start.
     Even,
@@ -33,50 +34,50 @@ pub enum Arrivals {
 
 /// The parameters that determine all writes of a run.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Workload {
+pub(crate) struct Workload {
     /// How many writes there are.
-    pub writes: usize,
+    pub(crate) writes: usize,
     /// Writes per second, over all nodes together; above zero.
-    pub rate: f64,
+    pub(crate) rate: f64,
     /// The distribution of the issue times.
-    pub arrivals: Arrivals,
+    pub(crate) arrivals: Arrivals,
     /// How many nodes take writes, each write going to one of them with equal chance; at least one.
-    pub nodes: usize,
+    pub(crate) nodes: usize,
     /// The number of distinct keys, each equally likely; at least one. Fewer keys cause more concurrent writes to one
     /// key, and thus more conflicts.
-    pub keys: usize,
+    pub(crate) keys: usize,
     /// The length of a value. Below [`VALUE_BYTES_DISTINCT`], values of different writes may be
     /// equal.
-    pub value_bytes: usize,
+    pub(crate) value_bytes: usize,
     /// The seed for all random choices.
-    pub seed: u64,
+    pub(crate) seed: u64,
 }
 
 /// One write of the load. The reads of a mixed workload use this type too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PlannedWrite {
+pub(crate) struct PlannedWrite {
     /// Its number in the order of issue, from 0.
-    pub index: usize,
+    pub(crate) index: usize,
     /// When it is issued, from the start of the load.
-    pub at: Duration,
+    pub(crate) at: Duration,
     /// The node, from 0, that it is sent to.
-    pub node: usize,
+    pub(crate) node: usize,
     /// The number of its key, from 0; see [`key_name`].
-    pub key: usize,
+    pub(crate) key: usize,
 }
 
 /// The value length from which all writes have distinct values. A value begins with its write's number in 16
 /// hexadecimal digits.
-pub const VALUE_BYTES_DISTINCT: usize = 16;
+pub(crate) const VALUE_BYTES_DISTINCT: usize = 16;
 
 impl Workload {
     /// How long the writes take to issue; the last is issued before this.
-    pub fn length(&self) -> Duration {
+    pub(crate) fn length(&self) -> Duration {
         Duration::from_secs_f64(self.writes as f64 / self.rate)
     }
 
     /// All writes, in the order of issue.
-    pub fn plan(&self) -> Vec<PlannedWrite> {
+    pub(crate) fn plan(&self) -> Vec<PlannedWrite> {
         assert!(self.nodes > 0 && self.keys > 0 && self.rate > 0.0, "checked by the caller");
         let mut rng = fastrand::Rng::with_seed(self.seed);
         self.issue_times(&mut rng)
@@ -93,7 +94,7 @@ impl Workload {
 
     /// Returns the value of write `index`: its number, followed by random printable characters, so that a compressor
     /// can barely shorten it.
-    pub fn value(&self, index: usize) -> Vec<u8> {
+    pub(crate) fn value(&self, index: usize) -> Vec<u8> {
         crate::server::rpc::probe::value_of_write(self.seed, index, self.value_bytes)
     }
 
@@ -120,12 +121,12 @@ pub(in crate::lab) fn write_number(value: &[u8]) -> Option<usize> {
 
 /// The name of key number `key`, as it is stored: always 16 bytes below a billion keys, so that
 /// bytes per write do not depend on which key was drawn.
-pub fn key_name(key: usize) -> Vec<u8> {
+pub(crate) fn key_name(key: usize) -> Vec<u8> {
     format!("compare{key:09}").into_bytes()
 }
 
 /// The number of a key from its name, or `None` for a key that no load writes.
-pub fn key_number(name: &[u8]) -> Option<usize> {
+pub(crate) fn key_number(name: &[u8]) -> Option<usize> {
     let digits = name.strip_prefix(b"compare")?;
     let well_formed = digits.len() >= 9 && digits.iter().all(u8::is_ascii_digit);
     well_formed.then(|| std::str::from_utf8(digits).ok()?.parse().ok()).flatten()

@@ -18,8 +18,7 @@ const PAUSE_FACTOR: f64 = 10.0;
 /// Returns the remarks. `question` is the one that the user named.
 pub(super) fn remarks(rows: &[&Row], question: Option<&Question>) -> impl Iterator<Item = String> {
     let mut hinted_modes = question.iter().flat_map(|it| it.hinted_modes);
-    let missing_mode =
-        hinted_modes.find(|mode| rows.iter().all(|it| it.summary.consistency != **mode));
+    let missing_mode = hinted_modes.find(|mode| rows.iter().all(|it| it.consistency != **mode));
     let mode_hint = missing_mode.map(|mode| {
         format!(
             "to measure {mode} mode too, add --consistency eventual,strong, which switches the cluster and back."
@@ -34,7 +33,7 @@ pub(super) fn remarks(rows: &[&Row], question: Option<&Question>) -> impl Iterat
 /// Says which nodes dropped out or that writes paused, and how long the slowest writes took. Returns `None` for an
 /// undisturbed run.
 fn describe_pause(rows: &[&Row]) -> Option<String> {
-    let dropouts = rows.iter().flat_map(|it| &it.runs).flat_map(|it| &it.detail.dropouts);
+    let dropouts = rows.iter().flat_map(|it| &it.runs).flat_map(|it| &it.dropouts);
     let longest_dropout_seconds =
         (dropouts.clone().map(|it| it.unlinked_ms).fold(0.0, f64::max) / 1e3).floor();
     let names = listed(BTreeSet::from_iter(dropouts.map(|it| printable(&it.name))), "and");

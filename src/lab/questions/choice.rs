@@ -132,8 +132,7 @@ impl Study {
     fn answer_about<'a>(&self, question: &Question, all_rows: &[&'a Row]) -> Option<Answer<'a>> {
         let mut topic_rows = all_rows.to_vec();
         topic_rows.retain(|row| {
-            row.totals.conditions.external_system().is_none()
-                && (self.topic.includes_row)(row, all_rows)
+            row.conditions.external_system().is_none() && (self.topic.includes_row)(row, all_rows)
         });
         let is_compared = |parameter: Parameter| self.compares(parameter, &topic_rows);
         let (fixed_phrase, subject) = fix_other_parameters(topic_rows.clone(), is_compared);
@@ -200,7 +199,7 @@ fn ratio_sentences(user_varied: &[Parameter], all_rows: &[&Row]) -> Vec<String> 
 
 /// Whether the row measures Quorumor itself, without an additional session or majority guarantee.
 fn is_quorumor_without_guarantee(row: &Row) -> bool {
-    row.totals.conditions.guarantee.is_none() && row.totals.conditions.external_system().is_none()
+    row.conditions.guarantee.is_none() && row.conditions.external_system().is_none()
 }
 
 /// Fixes each varied parameter that is not compared at its headline value, or else at its last value, and drops the

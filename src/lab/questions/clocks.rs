@@ -24,7 +24,7 @@ const DIFFERENCE_MIN: u64 = 5;
 /// The report's table and chart. It applies only if the rows have different clocks.
 const TOPIC: Topic = Topic {
     title: "Does the later write win?",
-    includes_row: |row, all| all.iter().any(|it| it.totals.clock != row.totals.clock),
+    includes_row: |row, all| all.iter().any(|it| it.clock != row.clock),
     columns: |_| &[OLDER_WON_SHARE],
     plot: Plot::Bars,
     note: "An overwrite begins after another write to its key was acknowledged. The older write wins if it has the \
@@ -34,9 +34,9 @@ const TOPIC: Topic = Topic {
 /// Returns the sentences of the report's answer, or `None` unless both clocks were measured. A clock `beats` the other
 /// if the older write won less often in each of its runs than in any of the other's.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
-    let row_for = |clock| rows.iter().copied().find(|it| it.totals.clock == clock);
+    let row_for = |clock| rows.iter().copied().find(|it| it.clock == clock);
     let (lamport, hybrid) = (row_for(Clock::Lamport)?, row_for(Clock::Hybrid)?);
-    let older_won = |row: &Row| row.totals.inversions.map_or(0, |it| it.older_won);
+    let older_won = |row: &Row| row.inversions.map_or(0, |it| it.older_won);
     let conclusion = match OLDER_WON_SHARE.value(lamport).zip(OLDER_WON_SHARE.value(hybrid)) {
         None => return Some(vec!["no key was overwritten: lower --keys.".to_owned()]),
         Some((0.0, 0.0)) => "the clock made no difference.",

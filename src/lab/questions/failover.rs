@@ -28,11 +28,9 @@ pub(super) const QUESTION: Question = Question {
 /// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "What happens when a node fails?",
-    includes_row: |row, all| {
-        row.summary.writes > 0 && all.iter().any(|it| it.totals.conditions.faults.is_some())
-    },
+    includes_row: |row, all| row.writes > 0 && all.iter().any(|it| it.conditions.faults.is_some()),
     // Stranded writes are counted only if the failing node had clients.
-    columns: |rows| match rows[0].runs[0].detail.stranded {
+    columns: |rows| match rows[0].runs[0].stranded {
         Some(_) => &[WRITE_LATENCY, LONGEST_WAIT, AVAILABILITY, STRANDED_WRITES],
         None => &[WRITE_LATENCY, LONGEST_WAIT, AVAILABILITY, TIME_TO_ALL_MAX],
     },
@@ -44,7 +42,7 @@ const TOPIC: Topic = Topic {
 /// The variant for a running cluster. A *dropout* is a peer whose link went down during the run.
 const ATTACHED: Study = Study {
     topic: Topic {
-        includes_row: |row, _| !row.runs[0].detail.dropouts.is_empty(),
+        includes_row: |row, _| !row.runs[0].dropouts.is_empty(),
         note: "A machine that is unplugged goes on writing, and its writes are counted. Those of one that is stopped are not.",
         ..TOPIC
     },
@@ -59,22 +57,22 @@ const STRANDED_WRITES: Metric = metric("Only at the dead node", Quantity::Count(
 /// Returns the stranded writes of all runs. Returns `None` if the failing node had no clients, and for a running
 /// cluster, where they are not counted.
 fn stranded_writes(row: &Row) -> Option<usize> {
-    row.runs.iter().filter_map(|it| it.detail.stranded).reduce(usize::saturating_add)
+    row.runs.iter().filter_map(|it| it.stranded).reduce(usize::saturating_add)
 }
 
 /// Returns the report's answer: a sentence each for strong mode, for eventual mode with eager push, and for eventual
 /// mode with anti-entropy rounds alone.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let (strong, eventual): (Vec<&Row>, Vec<_>) = rows.iter().partition(|it| it.is_strong());
-    let (eager, rounds_only): (Vec<_>, Vec<_>) = eventual.iter().partition(|it| it.summary.eager);
+    let (eager, rounds_only): (Vec<_>, Vec<_>) = eventual.iter().partition(|it| it.eager);
     Some([strong, eager, rounds_only].iter().filter_map(|it| describe_worst_fault(it)).collect())
 }
 
 /// Returns the answer for a running cluster: how long the failed nodes were away, what became of the writes, and whether
 /// those nodes caught up.
 fn attached_answer(rows: &[&Row]) -> Option<Vec<String>> {
-    let (row, dropouts) = (rows[0], &rows[0].runs[0].detail.dropouts);
-    let timeline = row.runs[0].detail.fault_timeline.as_ref();
+    let (row, dropouts) = (rows[0], &rows[0].runs[0].dropouts);
+    let timeline = row.runs[0].fault_timeline.as_ref();
     let failed_nodes = dropouts.iter().map(|dropout| {
         printable(&dropout.name) + if dropout.was_primary { " (a primary)" } else { "" }
     });
@@ -112,7 +110,7 @@ fn attached_answer(rows: &[&Row]) -> Option<Vec<String>> {
 /// Describes the effect of the most harmful fault among `rows`, in one sentence.
 fn describe_worst_fault(rows: &[&Row]) -> Option<String> {
     let (rows_with_faults, other_rows): (Vec<&Row>, Vec<_>) =
-        rows.iter().partition(|it| it.totals.conditions.faults.is_some());
+        rows.iter().partition(|it| it.conditions.faults.is_some());
     // The tuples compare in this order: a lost write is worse than any wait.
     let severity = |row: &Row| {
         (
@@ -126,14 +124,14 @@ fn describe_worst_fault(rows: &[&Row]) -> Option<String> {
         .into_iter()
         .reduce(|a, b| if severity(b) > severity(a) { b } else { a })?;
     let failed_nodes =
-        row.totals.conditions.scheduled_faults().into_iter().map(|fault| match fault.node {
+        row.conditions.scheduled_faults().into_iter().map(|fault| match fault.node {
             Some(node) => format!("n{}", node.saturating_add(1)),
             None if row.is_strong() => "the primary".to_owned(),
             None => "a node".to_owned(),
         });
     let wait = LONGEST_WAIT.formatted(row);
     // A row without any failure shows how long writers usually wait.
-    let effect = match other_rows.iter().find(|it| it.totals.conditions.down == 0) {
+    let effect = match other_rows.iter().find(|it| it.conditions.down == 0) {
         _ if row.unacknowledged_writes() > 0 => {
             format!("left {} unacknowledged", counted(row.unacknowledged_writes(), "write"))
         }
@@ -154,14 +152,14 @@ fn describe_worst_fault(rows: &[&Row]) -> Option<String> {
         (count, _) => format!(", and lost {}", counted(count, "acknowledged write")),
     };
     // The writes that were under way at the failing node are in no other count.
-    let drawn = row.runs[0].detail.fault_timeline.as_ref().map_or(0, |it| it.count(Fate::Refused));
-    let first = &row.runs[0].result;
+    let drawn = row.runs[0].fault_timeline.as_ref().map_or(0, |it| it.count(Fate::Refused));
+    let first = &row.runs[0];
     let refusals = match drawn.saturating_sub(first.writes.saturating_sub(first.acked)) {
         0 => String::new(),
         count if row.runs.len() > 1 => format!("; {count} failed with it in the first run"),
         count => format!("; {count} failed with it"),
     };
-    let mode = if row.is_strong() || row.summary.eager {
+    let mode = if row.is_strong() || row.eager {
         format!("in {} mode", row.mode_name())
     } else {
         "with rounds alone".to_owned()

@@ -40,7 +40,7 @@ const LOGARITHMIC_FACTOR_MAX: f64 = 1.7;
 /// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "How fast does gossip reach all nodes?",
-    includes_row: |row, _| row.summary.writes > 0 && !row.is_strong(),
+    includes_row: |row, _| row.writes > 0 && !row.is_strong(),
     columns: |_| &[TIME_TO_ALL, MESSAGES_PER_WRITE],
     plot: Plot::Curves(Swept::Nodes, &[TIME_TO_ALL, MESSAGES_PER_WRITE]),
     note: "With eager push, a node sends each write at once, in a large cluster through relays. In a round, it compares its data \
@@ -53,7 +53,7 @@ fn answer(rows: &[&Row], axis: Swept) -> Option<Vec<String>> {
     let mut sentences = Vec::new();
     for (is_eager, subject) in [(true, "pushes reached all nodes in"), (false, "rounds alone took")]
     {
-        let of_strategy = rows.iter().copied().filter(|row| row.summary.eager == is_eager);
+        let of_strategy = rows.iter().copied().filter(|row| row.eager == is_eager);
         let mut points =
             Vec::from_iter(of_strategy.filter_map(|row| Some((row.swept_value(axis)?, row))));
         points.sort_by(|(one, _), (other, _)| one.total_cmp(other));

@@ -3,7 +3,8 @@
 
 use crate::lab::format::listed;
 use crate::lab::results::faults::FaultTimeline;
-use crate::lab::results::result::{RunResult, Verdict};
+use crate::lab::results::run::Run;
+use crate::lab::results::verdict::Verdict;
 use crate::lab::summary::criteria::{AVAILABILITY, CONFLICTS};
 use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::row::Row;
@@ -38,12 +39,12 @@ pub(super) fn missing_records(timeline: &FaultTimeline) -> Option<String> {
 }
 
 fn has_failed(rows: &[&Row]) -> bool {
-    rows.iter().any(|row| row.summary.verdict != Verdict::Ok)
+    rows.iter().any(|row| row.verdict != Verdict::Ok)
 }
 
 /// Describes the failed writes and diverged nodes, summed over all rows. The report's notes name the affected rows.
 fn describe_failures(rows: &[&Row]) -> Option<String> {
-    let sum = |count: fn(&RunResult) -> usize| {
+    let sum = |count: fn(&Run) -> usize| {
         rows.iter().map(|row| row.sum_over_runs(count)).fold(0, usize::saturating_add)
     };
     let counts = [
@@ -55,7 +56,7 @@ fn describe_failures(rows: &[&Row]) -> Option<String> {
     let parts = counts.into_iter().filter(|(count, ..)| *count > 0);
     let text =
         listed(parts.map(|(count, noun, predicate)| counted(count, noun) + " " + predicate), "and");
-    let incomplete = Vec::from_iter(rows.iter().copied().filter(|it| !it.totals.complete));
+    let incomplete = Vec::from_iter(rows.iter().copied().filter(|it| !it.complete));
     // `headline_value` is set if the rows have both eventual and strong mode. If only one of them failed, name it.
     let scope = match &Parameter::Mode.values(&incomplete)[..] {
         [mode] if Parameter::Mode.headline_value(rows).is_some() => format!(" in {mode} mode"),
@@ -82,10 +83,10 @@ fn describe_conflicts(rows: &[&Row]) -> Option<String> {
     let shares = affected().filter_map(|row| Some((CONFLICTS.value(row)?, row)));
     let (_, row) = shares.max_by(|(one, _), (other, _)| one.total_cmp(other))?;
     let qualifier = if affected().count() > 1 { "up to " } else { "" };
-    let scope = if row.runs[0].result.relies_on_rounds() {
+    let scope = if row.runs[0].relies_on_rounds() {
         "with rounds alone".to_owned()
     } else {
-        format!("in {} mode", row.summary.consistency)
+        format!("in {} mode", row.consistency)
     };
     Some(format!(
         "Conflicts discarded {qualifier}{} of the writes {scope}.",

@@ -27,8 +27,8 @@ pub(super) const QUESTION: Question = Question {
 pub(super) const TOPIC: Topic = Topic {
     title: "How long does a write take, and what does it cost?",
     includes_row: |row, _| {
-        let conditions = &row.totals.conditions;
-        row.summary.writes > 0 && conditions.rumor.is_none() && !conditions.classic
+        let conditions = &row.conditions;
+        row.writes > 0 && conditions.rumor.is_none() && !conditions.classic
     },
     columns: |rows| {
         if are_all_served_in_time(rows) {
@@ -47,7 +47,7 @@ pub(super) const TOPIC: Topic = Topic {
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let mut rows = rows.to_vec();
     // Rows with eager push go first, so that one of them represents eventual mode.
-    rows.sort_by_key(|row| !row.summary.eager);
+    rows.sort_by_key(|row| !row.eager);
     let modes = Vec::from_iter(first_row_per_mode(&rows).into_iter().flatten());
     let (first, is_served) = (*modes.first()?, are_all_served_in_time(&modes));
     let mut sentences = match modes[..] {
@@ -68,16 +68,12 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
         sentences.push(format!("the share of clients served within 1 s was {shares}."));
         return Some(sentences);
     }
-    let rounds_alone = rows.iter().find(|it| it.runs[0].result.relies_on_rounds());
-    sentences.extend(rounds_alone.filter(|_| first.summary.eager).map(|row| {
-        match row.totals.complete {
-            true => format!(
-                "rounds alone took {}{}.",
-                TIME_TO_ALL.formatted(row),
-                reasons::of(row, None)
-            ),
-            false => "rounds alone did not converge.".to_owned(),
+    let rounds_alone = rows.iter().find(|it| it.runs[0].relies_on_rounds());
+    sentences.extend(rounds_alone.filter(|_| first.eager).map(|row| match row.complete {
+        true => {
+            format!("rounds alone took {}{}.", TIME_TO_ALL.formatted(row), reasons::of(row, None))
         }
+        false => "rounds alone did not converge.".to_owned(),
     }));
     Some(sentences)
 }
@@ -92,7 +88,7 @@ fn are_all_served_in_time(rows: &[&Row]) -> bool {
 }
 
 fn describe_alone(row: &Row) -> String {
-    let means = if row.runs[0].result.relies_on_rounds() { "with rounds alone, " } else { "" };
+    let means = if row.runs[0].relies_on_rounds() { "with rounds alone, " } else { "" };
     let (mode, time) = (row.mode_name(), TIME_TO_ALL.formatted(row));
     if has_time(row) {
         format!("{means}{mode} mode reached all nodes in {time}{}.", reasons::of(row, None))

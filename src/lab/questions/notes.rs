@@ -50,7 +50,7 @@ impl Findings<'_> {
         }
         let is_within_clock_error = |row: &&Row| {
             let shortest = TIME_TO_ALL.value(row).map(|ms| CLOCK_ERROR_SHARE_MIN * ms);
-            shortest.is_some() && row.totals.clock_error_ms >= shortest
+            shortest.is_some() && row.clock_error_ms >= shortest
         };
         let clock_error_matters = shows(|it| it == TIME_TO_ALL.quantity)
             && self.views[0].rows.iter().any(is_within_clock_error);

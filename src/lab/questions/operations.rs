@@ -24,7 +24,7 @@ pub(super) const QUESTION: Question = Question {
 /// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "Replicate the operation or the data?",
-    includes_row: |row, _| row.totals.conditions.workload == Some(Mix::Append),
+    includes_row: |row, _| row.conditions.workload == Some(Mix::Append),
     columns: |_| &[BYTES_PER_WRITE, MESSAGES_PER_WRITE, WRITE_LATENCY, TIME_TO_ALL],
     plot: Plot::Bars,
     note: "Eventual mode sends the data: the whole new value. Strong mode sends the operation, which each voter \
@@ -35,7 +35,7 @@ const TOPIC: Topic = Topic {
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let rows =
         Vec::from_iter(rows.iter().copied().filter(|it| BYTES_PER_WRITE.value(it).is_some()));
-    let size = bytes(rows.first()?.runs[0].result.value_bytes as f64);
+    let size = bytes(rows.first()?.runs[0].value_bytes as f64);
     let sent = rows.iter().map(|row| {
         let what = if row.is_strong() { "operation" } else { "data" };
         format!(
@@ -55,9 +55,9 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
 fn describe_cheaper_mode(rows: &[&Row], size: &str) -> Option<String> {
     let [Some(eventual_row), Some(strong_row)] = first_row_per_mode(rows) else { return None };
     let factor = ratio(BYTES_PER_WRITE, eventual_row, strong_row)?;
-    let replicas = strong_row.shape().map_or(strong_row.summary.nodes, |it| it.replicas);
+    let replicas = strong_row.shape().map_or(strong_row.nodes, |it| it.replicas);
     // Non-voters get the data in strong mode too, so the ratio would not compare the two approaches.
-    if strong_row.totals.measures.voters.is_some_and(|voters| voters < replicas) {
+    if strong_row.measures.voters.is_some_and(|voters| voters < replicas) {
         return Some("only voters get the operation; non-voters get the data.".to_owned());
     }
     let conclusion = match winner_and_loser(BYTES_PER_WRITE, eventual_row, strong_row) {

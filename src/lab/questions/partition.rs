@@ -38,7 +38,7 @@ fn add_split(config: &mut CompareConfig, _has_deadline: bool) {
 /// The report's table and chart. A run has `cut_writers` only if writes were issued during a cut.
 const TOPIC: Topic = Topic {
     title: "Who can write during a partition, and what is lost?",
-    includes_row: |row, _| row.runs.iter().all(|it| it.detail.cut_writers.is_some()),
+    includes_row: |row, _| row.runs.iter().all(|it| it.cut_writers.is_some()),
     columns: |_| &[WRITABLE_NODES, AVAILABILITY, LONGEST_WAIT],
     plot: Plot::Faults,
     note: "A node can write if it acknowledges most of its writes while the cut lasts. A profile without a partition gets one \
@@ -65,14 +65,14 @@ const RECOVERY_TIME: Metric = metric("Converged after", Quantity::OtherTime, |ro
 /// How many nodes acknowledged most of their writes during the cut.
 const WRITABLE_NODES: Metric = metric("Writing in the cut", Quantity::Count("node"), |row| {
     let per_run = row.runs.iter().map(|run| {
-        let [writable, _targeted] = run.detail.cut_writers?;
+        let [writable, _targeted] = run.cut_writers?;
         Some(writable as f64)
     });
     Spread::of(&Vec::from_iter(per_run))
 });
 
 fn timeline(row: &Row) -> Option<&FaultTimeline> {
-    row.runs[0].detail.fault_timeline.as_ref()
+    row.runs[0].fault_timeline.as_ref()
 }
 
 /// Returns the sentences of the report's answer: who could write, what became of the requests, and how soon the peers
@@ -115,8 +115,8 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
 
 fn describe_writers(row: &Row) -> Option<String> {
     // The targeted nodes are those to which clients sent writes during the cut.
-    let [writable, targeted] = row.runs[0].detail.cut_writers?;
-    let qualifier = if targeted < row.summary.nodes { " that got writes" } else { "" };
+    let [writable, targeted] = row.runs[0].cut_writers?;
+    let qualifier = if targeted < row.nodes { " that got writes" } else { "" };
     let machines = timeline(row).filter(|_| !row.is_sharded()).map_or(&[][..], |it| &it.machines);
     let voters = match machines.iter().filter(|it| it.is_voter).count() {
         count if (1..machines.len()).contains(&count) => {
@@ -127,9 +127,9 @@ fn describe_writers(row: &Row) -> Option<String> {
     Some(format!("{writable} of {targeted} nodes{qualifier} in {} mode{voters}", row.mode_name()))
 }
 
-/// Reports before 0.10.0 have no timeline, and so no count of delayed writes.
+/// A row without a timeline has no count of delayed writes.
 fn describe_costs(row: &Row) -> String {
-    let (run, timeline) = (&row.runs[0].result, timeline(row));
+    let (run, timeline) = (&row.runs[0], timeline(row));
     let [refused, delayed, discarded] = match timeline {
         Some(it) => {
             let discarded = it.count(Fate::Discarded).saturating_add(it.count(Fate::Lost));

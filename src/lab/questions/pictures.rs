@@ -31,8 +31,8 @@ const PICTURE_BYTES_MIN: usize = 10_000;
 const TOPIC: Topic = Topic {
     title: "How soon do all peers have a picture?",
     includes_row: |row, _| {
-        let conditions = &row.totals.conditions;
-        row.runs[0].result.value_bytes >= PICTURE_BYTES_MIN
+        let conditions = &row.conditions;
+        row.runs[0].value_bytes >= PICTURE_BYTES_MIN
             && conditions.workload.is_none()
             && conditions.joiner.is_none()
             && row.shape().is_none()
@@ -59,7 +59,7 @@ const ATTACHED: Study = Study {
     },
     compared_parameters: &[Parameter::Mode],
     answer: |rows| {
-        let size = bytes(rows[0].runs[0].result.value_bytes as f64);
+        let size = bytes(rows[0].runs[0].value_bytes as f64);
         let sentence = |(index, row): (usize, &&Row)| {
             let (time, mode, suffix) =
                 (TIME_TO_ALL.formatted(row), row.mode_name(), row.incomplete_suffix());
@@ -85,18 +85,18 @@ const SINGLE_SENDER_TIME: Metric =
 
 /// Returns the number of live nodes other than the writer.
 fn receiver_count(row: &Row) -> usize {
-    row.summary.nodes.saturating_sub(row.totals.conditions.down).saturating_sub(1)
+    row.nodes.saturating_sub(row.conditions.down).saturating_sub(1)
 }
 
 /// Returns the time in ms to send this many copies of the value through the writer's port, or one copy through the
 /// slowest downlink if that takes longer.
 fn transmit_time(row: &Row, copies: usize) -> Spread {
-    let copy_ms = |mbit: f64| 8.0 * row.runs[0].result.value_bytes as f64 / mbit / 1e3;
+    let copy_ms = |mbit: f64| 8.0 * row.runs[0].value_bytes as f64 / mbit / 1e3;
     let times = row.runs.iter().map(|run| {
-        let measures = &run.detail.measures;
+        let measures = &run.measures;
         let port_mbit = measures.port_mbit.filter(|_| !measures.writer_port_unlimited);
         let sending = port_mbit.map(|mbit| copies as f64 * copy_ms(mbit));
-        let receiving = run.detail.downlink_mbit.map(|mbit| copies.min(1) as f64 * copy_ms(mbit));
+        let receiving = run.downlink_mbit.map(|mbit| copies.min(1) as f64 * copy_ms(mbit));
         // On a shared medium, the ports are not the limit.
         sending
             .into_iter()
@@ -110,14 +110,14 @@ fn transmit_time(row: &Row, copies: usize) -> Spread {
 /// Returns the sentences of the report's answer: the times of the smallest and the largest cluster that completed its
 /// writes, and the calculated times of the largest.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
-    let mut rows = Vec::from_iter(rows.iter().copied().filter(|it| it.totals.complete));
-    rows.sort_by_key(|row| row.summary.nodes);
+    let mut rows = Vec::from_iter(rows.iter().copied().filter(|it| it.complete));
+    rows.sort_by_key(|row| row.nodes);
     let (largest, smaller) = rows.split_last()?;
     let peers_phrase = |row: &Row| counted(receiver_count(row) + 1, "peer");
     let extremes = smaller.first().into_iter().chain([largest]);
     let time_phrases =
         extremes.map(|row| format!("{} after {}", peers_phrase(row), TIME_TO_ALL.formatted(row)));
-    let size = bytes(largest.runs[0].result.value_bytes as f64);
+    let size = bytes(largest.runs[0].value_bytes as f64);
     let mut sentences = vec![format!(
         "a picture of {size} was on {}{}.",
         listed(time_phrases, "and"),

@@ -26,8 +26,8 @@ const SLOW_FACTOR: f64 = 2.0;
 /// The report's table and chart, for the rows that measure reads.
 const TOPIC: Topic = Topic {
     title: "Where do reads go, and what do they cost?",
-    includes_row: |row, _| row.totals.conditions.reports_read_metrics(),
-    columns: |rows| match rows[0].totals.conditions.read_at {
+    includes_row: |row, _| row.conditions.reports_read_metrics(),
+    columns: |rows| match rows[0].conditions.read_at {
         Some(_) => &[READ_LATENCY, STALE_READ_SHARE, MESSAGES_PER_OPERATION, AVAILABILITY],
         None => &[READ_LATENCY, WRITE_LATENCY, STALE_READ_SHARE, MESSAGES_PER_OPERATION],
     },
@@ -43,11 +43,10 @@ fn answer(all: &[&Row]) -> Option<Vec<String>> {
     // Eventual mode always reads locally, so it has one row, which goes last.
     let mut rows = all.to_vec();
     rows.sort_by_key(|row| compares_read_locations && !row.is_strong());
-    let location_or_mode =
-        |row: &Row| match row.totals.conditions.read_at.filter(|_| row.is_strong()) {
-            Some(place) => place.phrase().to_owned(),
-            None => format!("in {} mode", row.mode_name()),
-        };
+    let location_or_mode = |row: &Row| match row.conditions.read_at.filter(|_| row.is_strong()) {
+        Some(place) => place.phrase().to_owned(),
+        None => format!("in {} mode", row.mode_name()),
+    };
     let latency_phrases = rows.iter().map(|row| match (READ_LATENCY.spread_of)(row).median {
         Some(_) => format!(
             "{} {}{}",
@@ -74,10 +73,7 @@ fn answer(all: &[&Row]) -> Option<Vec<String>> {
     if !stale_phrases.is_empty() {
         let only = if stale_phrases.len() < rows.len() { "only " } else { "" };
         sentences.push(format!("reads were stale {only}{}.", listed(stale_phrases, "and")));
-    } else if rows
-        .iter()
-        .any(|row| row.summary.samples > 0 && STALE_READ_SHARE.value(row).is_some())
-    {
+    } else if rows.iter().any(|row| row.samples > 0 && STALE_READ_SHARE.value(row).is_some()) {
         // Claim this only for rows with acknowledged writes (`samples`) and a measured fraction of stale reads. In
         // other rows, no read could have been found stale.
         sentences.push("no read was stale.".to_owned());
@@ -88,18 +84,17 @@ fn answer(all: &[&Row]) -> Option<Vec<String>> {
 /// Says so if a role seems slow because slow peers have it, with the time of that role at the other peers.
 fn slow_places(rows: &[&Row]) -> Option<String> {
     let asking = || {
-        rows.iter()
-            .filter(|row| row.is_strong() && row.totals.conditions.read_at != Some(ReadAt::Local))
+        rows.iter().filter(|row| row.is_strong() && row.conditions.read_at != Some(ReadAt::Local))
     };
     let fastest_ms = asking().filter_map(|row| READ_LATENCY.value(row)).reduce(f64::min)?;
     let mut slow_rows =
         asking().filter(|row| READ_LATENCY.value(row) > Some(SLOW_FACTOR * fastest_ms));
     slow_rows.find_map(|row| {
         let causes = row.explanation()?.causes();
-        let readers = row.runs.iter().flat_map(|run| &run.detail.read_p50_ms_by_peer);
+        let readers = row.runs.iter().flat_map(|run| &run.read_p50_ms_by_peer);
         let (slow, others): (Vec<_>, Vec<_>) =
             readers.partition(|(name, _)| causes.iter().any(|cause| cause.peers.contains(name)));
-        let place = row.totals.conditions.read_at?.phrase();
+        let place = row.conditions.read_at?.phrase();
         let elsewhere = median(others.iter().map(|(_, ms)| **ms))
             .map(|ms| format!("; among the others, it waited {} ms {place}", short(ms)));
         (!slow.is_empty()).then(|| {

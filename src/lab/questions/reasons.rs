@@ -103,7 +103,7 @@ fn largest_part(account: &Account, row: &Row) -> String {
         }
         (Part::Port, ..) => "waiting for ports".to_owned(),
         (Part::Round, ..) => {
-            format!("waiting for rounds, which come every {} ms", plain(row.totals.interval_ms))
+            format!("waiting for rounds, which come every {} ms", plain(row.interval_ms))
         }
         _ => part.label().to_owned(),
     };

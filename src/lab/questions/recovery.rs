@@ -31,7 +31,7 @@ pub(super) const QUESTION: Question = Question {
 /// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "How long does a node take to catch up?",
-    includes_row: |row, _| row.totals.conditions.joiner.is_some(),
+    includes_row: |row, _| row.conditions.joiner.is_some(),
     columns: |_| &[CATCH_UP_TIME, CATCH_UP_BYTES],
     plot: Plot::Curves(Swept::MissedWrites, &[CATCH_UP_TIME, CATCH_UP_BYTES]),
     note: "From the node's first dial until it is a full member and agrees with its peers. A new node also fetches \
@@ -40,18 +40,17 @@ const TOPIC: Topic = Topic {
 
 /// Returns the sentences of the report's answer: one for the shortest absence, and one for the longest.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
-    let rows_of =
-        |joiner| rows.iter().filter(move |it| it.totals.conditions.joiner == Some(joiner));
+    let rows_of = |joiner| rows.iter().filter(move |it| it.conditions.joiner == Some(joiner));
     // Pair each returning node with the new node that missed as many writes.
     let mut pairs = Vec::from_iter(rows_of(Joiner::Returning).filter_map(|returning| {
-        let new = rows_of(Joiner::New).find(|it| it.summary.writes == returning.summary.writes)?;
+        let new = rows_of(Joiner::New).find(|it| it.writes == returning.writes)?;
         Some((*returning, *new))
     }));
-    pairs.sort_by_key(|(returning, _)| returning.summary.writes);
+    pairs.sort_by_key(|(returning, _)| returning.writes);
     let (&(returning, new), rest) = pairs.split_first()?;
     let mut sentences = vec![describe_pair(returning, new)];
     sentences.extend(rest.last().map(|(returning, new)| describe_pair(returning, new)));
-    if returning.totals.measures.voters != new.totals.measures.voters {
+    if returning.measures.voters != new.measures.voters {
         sentences.push("their clusters had different numbers of voters.".to_owned());
     }
     Some(sentences)
@@ -69,6 +68,6 @@ fn describe_pair(returning: &Row, new: &Row) -> String {
         (Some(factor), _) => format!("took {} as long as", times(factor.recip())),
     };
     let (missed, figures) =
-        (counted(returning.summary.writes, "write"), format_against(CATCH_UP_TIME, returning, new));
+        (counted(returning.writes, "write"), format_against(CATCH_UP_TIME, returning, new));
     format!("after missing {missed}, a returning node {comparison} a new one ({figures}).")
 }

@@ -17,7 +17,7 @@ use crate::text::counted;
 
 /// Returns the answer's sentences. An incomplete row could look fast, so it is mentioned but not ranked.
 pub(super) fn answer(parameter: Parameter, rows: &[&Row]) -> Vec<String> {
-    let incomplete_rows = Vec::from_iter(rows.iter().filter(|row| !row.totals.complete));
+    let incomplete_rows = Vec::from_iter(rows.iter().filter(|row| !row.complete));
     let has_only_refusals = incomplete_rows.iter().all(|row| row.has_correct_refusals());
     let (what, conjunction) = if has_only_refusals {
         ("refused requests", "and")
@@ -54,7 +54,7 @@ pub(super) fn compare_ends(
     let rank = |(first, last): (&Row, &Row)| {
         let is_reached =
             [first, last].iter().any(|it| metric.value(it).is_some_and(f64::is_finite));
-        (!last.runs[0].result.relies_on_rounds(), is_reached, metric.value(last))
+        (!last.runs[0].relies_on_rounds(), is_reached, metric.value(last))
     };
     let mut verb = "went ";
     let change = |(mode, rows): (String, Vec<&Row>)| {
@@ -67,7 +67,7 @@ pub(super) fn compare_ends(
         });
         let (first, last) = pairs.reduce(|a, b| if rank(b) >= rank(a) { b } else { a })?;
         // The default strategy goes without saying.
-        let named = others.iter().filter(|it| **it != Parameter::Strategy || !last.summary.eager);
+        let named = others.iter().filter(|it| **it != Parameter::Strategy || !last.eager);
         let labels = Vec::from_iter(named.filter_map(|it| it.label(&[last]))).join(", ");
         let figures = if metric.formatted(first) == metric.formatted(last) {
             format!("stayed at {}", metric.formatted(last))
@@ -99,7 +99,7 @@ fn value_phrase(parameter: Parameter, row: &Row) -> Option<String> {
 /// Compares the complete rows with the lowest and the highest value of the metric.
 fn compare_extremes(parameter: Parameter, all: &[&Row]) -> Option<String> {
     let (metric, noun) = choose_metric(parameter, all);
-    let complete = all.iter().filter(|it| it.totals.complete);
+    let complete = all.iter().filter(|it| it.complete);
     let mut rows = Vec::from_iter(
         complete.filter_map(|row| Some((metric.value(row)?, value_phrase(parameter, row)?, *row))),
     );
@@ -121,7 +121,7 @@ fn compare_extremes(parameter: Parameter, all: &[&Row]) -> Option<String> {
 
 /// Chooses the metric that suits the kind of experiment, and returns it with its name in a sentence.
 fn choose_metric(parameter: Parameter, rows: &[&Row]) -> (Metric, &'static str) {
-    let conditions = || rows.iter().map(|it| &it.totals.conditions);
+    let conditions = || rows.iter().map(|it| &it.conditions);
     match parameter {
         Parameter::Workload => (MESSAGES_PER_OPERATION, "the number of messages per operation"),
         // A `joiner` is a node that is absent during the load, and then catches up.

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::choice::Findings;
 use super::throughput;
-use crate::lab::results::finished::Run;
-use crate::lab::results::result::tests::sample_run;
+use crate::lab::results::run::Run;
+use crate::lab::results::run::tests::sample_run;
 use crate::lab::summary::peak;
 use crate::lab::summary::row::Row;
 
@@ -33,6 +33,14 @@ fn noisy_runs(seed: u64, base: &Value, rows: &[Value]) -> Vec<Value> {
                 run[name] = json!(run[name].as_f64().map(|it| it * factor));
             }
             run["converge_from_issue_ms"] = json!({"p50": run["ms"], "p99": run["ms"], "n": 200});
+            // Refused writes count as the slowest, and these rows leave their times open.
+            let has_refusals =
+                run["acked"].as_u64() < run["writes"].as_u64() && run["joiner"].is_null();
+            run["issue_to_all_ms"] = if has_refusals {
+                json!({"n": 200})
+            } else {
+                run["converge_from_issue_ms"].clone()
+            };
             all.push(run);
         }
     }
@@ -553,8 +561,9 @@ fn an_attached_answer_reports_pauses_dropouts_and_catch_up() {
         let base = json!({"clock_error_ms": 0.1, "ms": 10, "ack_ms": {"max": 7}});
         let mut runs = noisy_runs(0, &merged(&[&json!(sample_run(0, 1)), &base]), &[row]);
         runs.truncate(1);
-        runs[0]["converge_from_issue_ms"]["max"] =
-            runs[0]["longest_ms"].as_f64().unwrap_or(20.0).into();
+        for times in ["converge_from_issue_ms", "issue_to_all_ms"] {
+            runs[0][times]["max"] = runs[0]["longest_ms"].as_f64().unwrap_or(20.0).into();
+        }
         let runs: Vec<Run> = serde_json::from_value(runs.into()).unwrap();
         Findings::of(&Row::group(&runs), name).text
     };

@@ -23,7 +23,7 @@ pub(super) const FALLBACK: Topic = Topic { includes_row: |_, _| true, ..modes::T
 /// External stores that are measured from outside (`--against`).
 const STORES: Topic = Topic {
     title: "How soon does each store have a write everywhere?",
-    includes_row: |row, _| row.totals.conditions.store.is_some(),
+    includes_row: |row, _| row.conditions.store.is_some(),
     columns: |_| &[WRITE_LATENCY, TIME_TO_ALL, TIME_TO_ALL_P99, POLL_RESOLUTION],
     plot: Plot::Bars,
     note: "Each store is written at its first server and polled with GET at the others. An arrival is timed late by \
@@ -33,7 +33,7 @@ const STORES: Topic = Topic {
 /// The user's own node programs (`--program`), beside Quorumor.
 const PROGRAMS: Topic = Topic {
     title: "How does your protocol compare?",
-    includes_row: |_, all| all.iter().any(|it| it.totals.conditions.program.is_some()),
+    includes_row: |_, all| all.iter().any(|it| it.conditions.program.is_some()),
     columns: |_| &[WRITE_LATENCY, TIME_TO_ALL, CONVERGED_SHARE, MESSAGES_PER_WRITE],
     plot: Plot::Bars,
     note: "On every node: the writes that all nodes held at the end. Theory is flooding: the links' latency times \
@@ -44,8 +44,7 @@ const PROGRAMS: Topic = Topic {
 const GUARANTEES: Topic = Topic {
     title: "What lies between eventual and strong?",
     includes_row: |row, all| {
-        row.totals.conditions.workload.is_none()
-            && all.iter().any(|it| it.totals.conditions.guarantee.is_some())
+        row.conditions.workload.is_none() && all.iter().any(|it| it.conditions.guarantee.is_some())
     },
     columns: |_| &[WRITE_LATENCY, READ_LATENCY, STALE_READ_SHARE, AVAILABILITY],
     plot: Plot::Bars,
@@ -57,7 +56,7 @@ const GUARANTEES: Topic = Topic {
 /// Rumor mongering, in which a push may miss some nodes.
 const RUMORS: Topic = Topic {
     title: "How many nodes does a rumor miss?",
-    includes_row: |row, _| row.summary.writes > 0 && row.totals.conditions.rumor.is_some(),
+    includes_row: |row, _| row.writes > 0 && row.conditions.rumor.is_some(),
     columns: |_| &[RUMOR_MISSED_SHARE, REPAIR_TIME, MESSAGES_PER_WRITE, BYTES_PER_WRITE],
     plot: Plot::Bars,
     note: "A node is missed if the rumor did not bring it the write. Rounds repair that; the time is from issue to \
@@ -69,7 +68,7 @@ const RUMORS: Topic = Topic {
 const TOPOLOGIES: Topic = Topic {
     title: "How does the topology affect convergence?",
     includes_row: |row, all| {
-        row.summary.writes > 0 && row.shows_topology && !(PROGRAMS.includes_row)(row, all)
+        row.writes > 0 && row.shows_topology && !(PROGRAMS.includes_row)(row, all)
     },
     columns: |_| &[TIME_TO_ALL, TIME_TO_ALL_MAX, MESSAGES_PER_WRITE, BYTES_PER_WRITE],
     plot: Plot::Bars,
@@ -79,7 +78,7 @@ const TOPOLOGIES: Topic = Topic {
 /// Synchronous rounds, as in the literature on epidemics.
 const CLASSIC_ROUNDS: Topic = Topic {
     title: "How many rounds does a write take?",
-    includes_row: |row, _| row.summary.writes > 0,
+    includes_row: |row, _| row.writes > 0,
     columns: |_| &[ROUNDS, TIME_TO_ALL, MESSAGES_PER_WRITE, BYTES_PER_WRITE],
     plot: Plot::Bars,
     note: "In a classic round every node calls fan-out random peers at once. Rounds are those of the median write. \
@@ -91,7 +90,7 @@ const CLASSIC_ROUNDS: Topic = Topic {
 /// parameter with several values (a *sweep*) gets a topic with curves along it, but the cluster size needs
 /// `SWEPT_SIZES_MIN` values.
 pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
-    let conditions = || rows.iter().map(|it| &it.totals.conditions);
+    let conditions = || rows.iter().map(|it| &it.conditions);
     let is_classic = conditions().any(|it| it.classic);
     // The questions `voters` and `recovery` have their own charts for their cluster sizes.
     let sweeps_sizes = CLUSTER_SIZE.values(rows).len() >= SWEPT_SIZES_MIN
@@ -110,7 +109,7 @@ pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
 fn sweep_topic(axis: Swept, is_classic: bool) -> Topic {
     let generic = Topic {
         title: axis.titles().question,
-        includes_row: |row, _| row.summary.writes > 0,
+        includes_row: |row, _| row.writes > 0,
         columns: |_| &[TIME_TO_ALL, TIME_TO_ALL_P99, MESSAGES_PER_WRITE, BYTES_PER_WRITE],
         plot: Plot::Curves(axis, &[TIME_TO_ALL, MESSAGES_PER_WRITE, BYTES_PER_WRITE]),
         note: "Issue to all is the time until the last node has a write. Messages and bytes are those of all nodes, \

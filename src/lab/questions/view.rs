@@ -76,7 +76,7 @@ impl<'a> View<'a> {
     /// Values that the user chose stay together in one view.
     pub(super) fn all(topic: Topic, rows: &[&'a Row]) -> Vec<Self> {
         let compares_sizes = topic.axis() == Some(Swept::Nodes)
-            || rows.iter().any(|row| row.totals.conditions.voters_wanted.is_some());
+            || rows.iter().any(|row| row.conditions.voters_wanted.is_some());
         // A topic that compares sizes or voters needs all sizes in one view.
         let parameters =
             [Parameter::Profile].into_iter().chain((!compares_sizes).then_some(CLUSTER_SIZE));
@@ -116,8 +116,7 @@ impl<'a> View<'a> {
         };
         let mut qualifiers: Vec<_> =
             [Parameter::Profile, CLUSTER_SIZE].iter().filter_map(shared_value).collect();
-        qualifiers
-            .extend(shared_value(&NODES_DOWN).filter(|_| self.rows[0].totals.conditions.down > 0));
+        qualifiers.extend(shared_value(&NODES_DOWN).filter(|_| self.rows[0].conditions.down > 0));
         qualifiers.extend(qualifier.map(str::to_owned));
         if qualifiers.is_empty() {
             self.topic.title.to_owned()
@@ -154,8 +153,8 @@ impl<'a> View<'a> {
     /// Returns a label suffix with the profile and the cluster size, where they vary. The size is omitted if `axis` or
     /// the number of voters already shows it.
     fn profile_and_size_suffix(&self, row: &Row, axis: Option<Swept>) -> String {
-        let is_size_shown = axis == Some(Swept::Nodes)
-            || row.totals.conditions.voters_wanted == Some(row.summary.nodes);
+        let is_size_shown =
+            axis == Some(Swept::Nodes) || row.conditions.voters_wanted == Some(row.nodes);
         let parameters = if is_size_shown {
             &[Parameter::Profile][..]
         } else {

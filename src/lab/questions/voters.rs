@@ -44,9 +44,9 @@ fn shorten_deadline(config: &mut CompareConfig, has_deadline: bool) {
 const TOPIC: Topic = Topic {
     title: "How many failures do 2f+1 voters survive?",
     includes_row: |row, all| {
-        row.summary.writes > 0
+        row.writes > 0
             && row.swept_axes.contains(&Swept::Down)
-            && all.iter().any(|it| it.totals.conditions.voters_wanted.is_some())
+            && all.iter().any(|it| it.conditions.voters_wanted.is_some())
     },
     columns: |_| &[AVAILABILITY, TIME_TO_ALL, MESSAGES_PER_WRITE],
     plot: Plot::Curves(Swept::Down, &[AVAILABILITY]),
@@ -60,12 +60,10 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     // For each number of voters and of failures: whether the cluster survived in all such rows.
     let mut survival = BTreeMap::<usize, BTreeMap<usize, bool>>::new();
     // Count only the crashes at the start of the load, and skip rows with faults scheduled during it.
-    for row @ Row { totals, .. } in
-        rows.iter().copied().filter(|it| it.totals.conditions.faults.is_none())
-    {
-        let Some(voters) = totals.conditions.voters_wanted else { continue };
-        *survival.entry(voters).or_default().entry(totals.conditions.down).or_insert(true) &=
-            totals.complete || kept_serving(row);
+    for row in rows.iter().copied().filter(|it| it.conditions.faults.is_none()) {
+        let Some(voters) = row.conditions.voters_wanted else { continue };
+        *survival.entry(voters).or_default().entry(row.conditions.down).or_insert(true) &=
+            row.complete || kept_serving(row);
     }
     if survival.is_empty() {
         return None;
@@ -108,16 +106,12 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
 
 /// Whether every run of the row acknowledged some writes, and replicated all of those.
 ///
-/// Requiring that all writes succeed (`totals.complete`) would be too strict: on slow links a few time out while a new
+/// Requiring that all writes succeed (`row.complete`) would be too strict: on slow links a few time out while a new
 /// primary takes over. A log that has lost its majority acknowledges none, so this test still tells a takeover from a
 /// lost majority. With several shards it could not, because the other shards go on when one has stopped. So this is
 /// false for any run that compares shard layouts.
 fn kept_serving(row: &Row) -> bool {
-    row.runs.iter().all(|run| {
-        run.detail.layout.is_none()
-            && run.result.acked > 0
-            && run.result.converged == run.result.acked
-    })
+    row.runs.iter().all(|run| run.layout.is_none() && run.acked > 0 && run.converged == run.acked)
 }
 
 /// Lists numbers with their noun, as in "3, 5 and 7 voters".

@@ -15,7 +15,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::lab::plan::challenge::Challenge;
-use crate::lab::results::result::rounded;
+use crate::lab::results::statistics::rounded;
 use crate::text::counted;
 
 /// A read of a node's own values takes this long only if it waits behind other work.

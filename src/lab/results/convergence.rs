@@ -1,22 +1,18 @@
 //! The convergence time that the tables and charts of `compare` show: from a write's issue until the last live replica
 //! has it.
 //!
-//! A write that was refused, or has not arrived, is *censored*: it counts as slower than all others. The older,
-//! released figure `converge_from_issue_ms` leaves refused writes out instead, so a cluster that refuses writes can
-//! look fast in it. That figure remains in JSON and CSV, and is what `--fail-if issue.p99` and its like check.
+//! A write that was refused, or has not arrived, is *censored*: it counts as slower than all others. The figure
+//! `converge_from_issue_ms` leaves refused writes out instead, so a cluster that refuses writes can look fast in it.
+//! That figure is in JSON and CSV, and is what `--fail-if issue.p99` and its like check.
 //!
 //! The p99 of a configuration is taken over the writes of all its runs together. To allow that without storing every
 //! time, each run keeps a sample of its slowest ones. A *rank* here counts from the slowest finished write, which has
 //! rank 0.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
-use crate::lab::results::finished::Run;
-use crate::lab::results::record::{Measured, Trace};
-use crate::lab::results::result::Percentiles;
-use crate::lab::results::statistics::{Samples, Summary, milliseconds};
+use crate::lab::results::record::Measured;
+use crate::lab::results::statistics::{Percentiles, Summary, milliseconds};
 
 /// This many of a run's slowest times are kept exactly. Beyond them the times are sampled, with a relative rank error
 /// of at most `1 / EXACT_RANKS`.
@@ -28,8 +24,8 @@ pub(in crate::lab) struct Convergence {
     #[serde(flatten)]
     pub(in crate::lab) times: Summary,
     /// The times of the finished writes at [`kept_ranks`], up to the highest rank that can affect the p99 of all runs
-    /// together.
-    slowest: Vec<f64>,
+    /// together. `None` if a saved report lacks them.
+    pub(in crate::lab) slowest: Option<Vec<f64>>,
 }
 
 impl Convergence {
@@ -41,72 +37,16 @@ impl Convergence {
         let needed_ranks = kept_ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
         let slowest =
             needed_ranks.map_while(|rank| samples.nth_slowest(rank)).map(milliseconds).collect();
-        Self { times: samples.summary(), slowest }
-    }
-}
-
-/// A run's times by the definition of report formats before version 7, for ratios to such a report. There a write has
-/// arrived wherever its key has the same or a higher stamp.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(in crate::lab) struct ByStamp {
-    pub(in crate::lab) converge_ms: Summary,
-    pub(in crate::lab) converge_from_issue_ms: Summary,
-    pub(in crate::lab) issue_to_all_ms: Convergence,
-}
-
-impl ByStamp {
-    /// Summarizes one run of a configuration that is run `runs` times. `writes` must have been evaluated by
-    /// `Recorder::finish`.
-    pub(in crate::lab) fn new(measured: &Measured, writes: &[Trace], runs: usize) -> Self {
-        let times_since = |start: fn(&Trace) -> Option<Duration>| {
-            let time =
-                |write: &Trace| Some(write.reached_all_by_stamp_at?.saturating_sub(start(write)?));
-            let times: Vec<_> = writes.iter().filter_map(time).collect();
-            let censored = measured.acked.saturating_sub(times.len());
-            Samples::new(times, censored)
-        };
-        let converge_from_issue = times_since(|write| write.issued_at);
-        let legacy =
-            Measured { writes: measured.writes, converge_from_issue, ..Measured::default() };
-        Self {
-            converge_ms: times_since(|write| write.issued_at.and(write.ack).map(|(at, _)| at))
-                .summary(),
-            converge_from_issue_ms: legacy.converge_from_issue.summary(),
-            issue_to_all_ms: Convergence::new(&legacy, runs),
-        }
-    }
-}
-
-/// Returns the percentiles of a run, with refused writes counted as slowest. A report of an earlier version does not
-/// store these, so if it has refused writes, they are derived from its plot data.
-pub(in crate::lab) fn of_run(run: &Run) -> Summary {
-    let (writes, acked) = (run.result.writes, run.result.acked);
-    // Plot data has percentiles 0 to 100 of the acknowledged writes only, and refused writes sort above them. If half
-    // were acknowledged, the p50 of all writes is thus the p100 of the plot data.
-    let from_plot = |percent: usize| {
-        let plotted = &run.detail.plots.as_ref().filter(|_| acked > 0)?.issue_to_all_ms;
-        plotted.get(percent.saturating_mul(writes).div_ceil(acked)).copied()
-    };
-    match &run.detail.issue_to_all_ms {
-        Some(convergence) => convergence.times,
-        None if acked >= writes => run.result.converge_from_issue_ms,
-        None => Summary {
-            p50: from_plot(50),
-            p90: from_plot(90),
-            p99: from_plot(99),
-            ..Summary::default()
-        },
+        Self { times: samples.summary(), slowest: Some(slowest) }
     }
 }
 
 /// Returns the percentiles of a configuration, as medians over its runs. Only the p99 is that of all writes together,
-/// since a median would hide one run's slow writes. An older report lacks the sample for that, so its p99 is a median
-/// too.
-pub(in crate::lab) fn of_runs(runs: &[Run]) -> Percentiles {
-    let mut times = Percentiles::of(runs, of_run);
-    let all: Option<Vec<_>> = runs.iter().map(|run| run.detail.issue_to_all_ms.as_ref()).collect();
-    if let Some(all) = all {
-        times.p99.median = pooled_p99(&all);
+/// since a median would hide one run's slow writes. Without the samples for that, it is a median too.
+pub(in crate::lab) fn of_runs(runs: &[&Convergence]) -> Percentiles {
+    let mut times = Percentiles::of(runs, |run| run.times);
+    if runs.iter().all(|run| run.slowest.is_some()) {
+        times.p99.median = pooled_p99(runs);
     }
     times
 }
@@ -118,9 +58,9 @@ fn pooled_p99(runs: &[&Convergence]) -> Option<f64> {
     };
     // The slowest 1 % lie above the p99. Skip that many writes, starting with the censored ones.
     let mut writes_to_skip = (sum(|it| it.n) / 100).checked_sub(sum(|it| it.censored))?;
-    let weighted = runs
-        .iter()
-        .flat_map(|run| run.slowest.iter().copied().zip(kept_ranks().map(writes_represented)));
+    let weighted = runs.iter().flat_map(|run| {
+        run.slowest.iter().flatten().copied().zip(kept_ranks().map(writes_represented))
+    });
     let mut times: Vec<_> = weighted.collect();
     times.sort_by(|(one, _), (other, _)| other.total_cmp(one));
     times.into_iter().find_map(|(time, writes)| {
@@ -142,7 +82,10 @@ fn writes_represented(rank: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::lab::results::statistics::Samples;
 
     /// Builds one of 3 runs. Its acknowledged writes took `times` in ms, and `refused` further writes were refused.
     fn run(times: impl Iterator<Item = u64>, refused: usize) -> Convergence {
@@ -172,6 +115,6 @@ mod tests {
     fn a_long_run_keeps_few_times_but_gives_a_close_p99() {
         let (fast, slow) = (run((0..100_000).map(|_| 1), 0), run(1..=100_000, 0));
         let p99 = pooled_p99(&[&fast, &slow, &fast]).unwrap();
-        assert!(slow.slowest.len() < 300 && (97_000.0..97_047.0).contains(&p99), "{p99}");
+        assert!(slow.slowest.unwrap().len() < 300 && (97_000.0..97_047.0).contains(&p99), "{p99}");
     }
 }

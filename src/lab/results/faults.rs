@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::finished::Dropout;
 use super::record::{History, Trace};
-use super::result::rounded;
+use super::run::Dropout;
 use super::staleness::StaleReads;
-use super::statistics::{Samples, milliseconds};
+use super::statistics::{Samples, milliseconds, rounded};
 use crate::protocol::profile::Profile;
 
 /// Of the writes at one machine that met the same fate, one is kept in each of this many parts of the run.

@@ -8,8 +8,9 @@ use crate::lab::plan::shape::Shape;
 use crate::lab::results::availability::Availability;
 use crate::lab::results::placement::{Placement, ShardNodes};
 use crate::lab::results::record::Measured;
-use crate::lab::results::result::{RunResult, Verdict, rounded};
-use crate::lab::results::statistics::Spread;
+use crate::lab::results::run::Run;
+use crate::lab::results::statistics::{Spread, rounded};
+use crate::lab::results::verdict::Verdict;
 
 /// The `layout` object of a run, or of all runs of a configuration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -66,7 +67,7 @@ impl Footprint {
         traffic: Traffic,
         by_shard: &[Measured],
         expects_refusals: bool,
-        run: &RunResult,
+        run: &Run,
     ) -> Self {
         let keys_at = |node| {
             let shards_at_node =

@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::point::{Conditions, Point};
 use crate::lab::results::record::{AVAILABLE_WITHIN, DeliveryHop, History, Measured, Observed};
-use crate::lab::results::result::rounded;
-use crate::lab::results::statistics::{Samples, milliseconds};
+use crate::lab::results::statistics::{Samples, milliseconds, rounded};
 use crate::protocol::gossip::overlay::Carrier;
 use crate::protocol::profile::Profile;
 
@@ -107,7 +106,7 @@ impl Plots {
 
     /// Adds `waits`, if a node fails during the load.
     pub(in crate::lab) fn with_waits(self, history: &History, point: &Point) -> Self {
-        let bucket_seconds = point.config.issuing().as_secs_f64() / TIME_BUCKETS as f64;
+        let bucket_seconds = point.issuing().as_secs_f64() / TIME_BUCKETS as f64;
         let has_failure = point.conditions.faults.is_some() || point.has_attached_outage();
         if !has_failure {
             return self;
@@ -168,9 +167,9 @@ impl Plots {
         if peers.len() > LANES_MAX {
             peers.sort_by_cached_key(|lane| (lane.lag_ms.iter().sum::<f64>() * 1e3) as u64);
         }
-        let graph = point.graph().filter(|_| point.configuration.nodes <= GRAPH_NODES_MAX);
+        let graph = point.graph().filter(|_| point.nodes <= GRAPH_NODES_MAX);
         let mut partitions =
-            partition_periods(&point.configuration.profile, observed.final_states.len(), seconds);
+            partition_periods(&point.profile, observed.final_states.len(), seconds);
         partitions.extend(outages(&point.conditions, seconds));
         Self {
             timeline: Some(Timeline { seconds, partitions, peers: thin_to_lanes(peers) }),

@@ -5,8 +5,8 @@
 //!
 //! # When a write reaches a node
 //! - *By dot*, it arrives when the node's version vector contains its dot.
-//! - *By stamp*, it arrives when the node stores its stamp, or a higher one, for its key. [`Recorder::new`] uses this
-//!   definition, as did reports before version 7.
+//! - *By stamp*, it arrives when the node stores its stamp, or a higher one, for its key. Other stores and users'
+//!   programs have no dots, so they are measured this way.
 //!
 //! The two agree if each write has its own key. They differ in a conflict: nodes A and B write one key concurrently,
 //! and B's stamp is higher. By stamp, A's write is at B as soon as B has made its own, although B has not heard of it
@@ -42,7 +42,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::workload::PlannedWrite;
-use crate::lab::results::result::Costs;
 use crate::lab::results::staleness::Read;
 use crate::lab::results::statistics::Samples;
 use crate::lock::Mutex;
@@ -54,20 +53,20 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Fingerprint;
 
-/// The criterion by which a write has reached a node.
+/// The criterion by which a write has reached a node. A saved run that names none was measured by stamp.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ReachedBy {
     /// The node holds the write's stamp, or a higher one for its key.
+    #[default]
     Stamp,
     /// The node's version vector contains the write's dot.
-    #[default]
     Dot,
 }
 
 /// Records the events of a run while it is measured.
 #[derive(Debug)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     writes: Box<[Mutex<Trace>]>,
     /// For each node, when it applied each stamp. This gives the arrivals by stamp.
     sightings: Box<[Mutex<Vec<Sighting>>]>,
@@ -87,8 +86,6 @@ pub(in crate::lab) struct Trace {
     pub(in crate::lab) dot: Option<(ShardId, Dot)>,
     /// When the write reached the last live replica. It is set when the run is evaluated.
     pub(in crate::lab) reached_all_at: Option<Duration>,
-    /// Like `reached_all_at`, but by [`ReachedBy::Stamp`].
-    pub(in crate::lab) reached_all_by_stamp_at: Option<Duration>,
     /// If the client then read the key back: the time from the acknowledgement to the reply to that read.
     pub(in crate::lab) read_back_latency: Option<Duration>,
 }
@@ -128,13 +125,13 @@ struct Sighting {
 
 /// The final state of a live node at the end of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeEnd {
+pub(crate) struct NodeEnd {
     /// The stamp of each key that the run writes, by key number; `None` where the node stores nothing.
-    pub stamps: Vec<Option<Stamp>>,
+    pub(crate) stamps: Vec<Option<Stamp>>,
     /// The hash of the node's version vector, which identifies the writes that it has.
-    pub digest_hash: DigestHash,
+    pub(crate) digest_hash: DigestHash,
     /// The hash of the node's data.
-    pub fingerprint: Fingerprint,
+    pub(crate) fingerprint: Fingerprint,
 }
 
 impl NodeEnd {
@@ -147,46 +144,46 @@ impl NodeEnd {
 
 /// A write counts as available if it is acknowledged within this time of its issue. People and programs rarely wait
 /// longer.
-pub const AVAILABLE_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const AVAILABLE_WITHIN: Duration = Duration::from_secs(1);
 
 /// The counts and times measured in one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Measured {
+pub(crate) struct Measured {
     /// Writes issued.
-    pub writes: usize,
+    pub(crate) writes: usize,
     /// Writes acknowledged.
-    pub acked: usize,
+    pub(crate) acked: usize,
     /// Writes acknowledged within [`AVAILABLE_WITHIN`].
-    pub in_time: usize,
+    pub(crate) in_time: usize,
     /// The longest time, from the first issue to the last acknowledgement, without any
     /// acknowledgement.
-    pub gap: Duration,
+    pub(crate) gap: Duration,
     /// From the first issue to the last acknowledgement.
-    pub span: Duration,
+    pub(crate) span: Duration,
     /// Acknowledged writes that reached every live node, and that all of them still have.
-    pub converged: usize,
+    pub(crate) converged: usize,
     /// Acknowledged writes that no live node holds.
-    pub lost: usize,
+    pub(crate) lost: usize,
     /// Nodes whose data differs from that of most nodes with the same version vector.
-    pub diverged: usize,
+    pub(crate) diverged: usize,
     /// Acknowledged writes that are not lost, but that some live node never got or no longer holds.
-    pub unfinished: usize,
+    pub(crate) unfinished: usize,
     /// From issue to acknowledgement; a write never acknowledged is censored.
-    pub ack: Samples,
+    pub(crate) ack: Samples,
     /// From acknowledgement until the last live node is reached, over acknowledged writes. It is zero for a write that
     /// had reached all nodes before its client got the acknowledgement.
-    pub converge: Samples,
+    pub(crate) converge: Samples,
     /// From issue until the last live node is reached, over acknowledged writes.
-    pub converge_from_issue: Samples,
+    pub(crate) converge_from_issue: Samples,
     /// From a write's planned time to its issue, which shows how well the load generator kept up.
-    pub issue_lag: Samples,
+    pub(crate) issue_lag: Samples,
 }
 
 impl Recorder {
     /// A recorder for this load in a cluster of `nodes`.
     ///
     /// Memory is reserved for one call of `seen` per node and write. Further calls are recorded too, but may allocate.
-    pub fn new(nodes: usize, plan: &[PlannedWrite]) -> Self {
+    pub(crate) fn new(nodes: usize, plan: &[PlannedWrite]) -> Self {
         Self::with_reached_by(ReachedBy::Stamp, nodes, plan)
     }
 
@@ -203,7 +200,6 @@ impl Recorder {
                 ack: None,
                 dot: None,
                 reached_all_at: None,
-                reached_all_by_stamp_at: None,
                 read_back_latency: None,
             })
         };
@@ -217,18 +213,18 @@ impl Recorder {
     }
 
     /// Records that write number `write` was issued.
-    pub fn issued(&self, write: usize, at: Duration) {
+    pub(crate) fn issued(&self, write: usize, at: Duration) {
         self.writes[write].lock().issued_at = Some(at);
     }
 
     /// Records that write number `write` was acknowledged with `stamp`. A write without this call counts as
     /// unacknowledged.
-    pub fn acked(&self, write: usize, stamp: Stamp, at: Duration) {
+    pub(crate) fn acked(&self, write: usize, stamp: Stamp, at: Duration) {
         self.writes[write].lock().ack = Some((at, stamp));
     }
 
     /// Records that `node` holds `stamp` for key number `key` from `at` on.
-    pub fn seen(&self, node: usize, key: usize, stamp: Stamp, at: Duration) {
+    pub(crate) fn seen(&self, node: usize, key: usize, stamp: Stamp, at: Duration) {
         self.sightings[node].lock().push(Sighting { key, stamp, at });
     }
 
@@ -262,7 +258,7 @@ impl Recorder {
     }
 
     /// Evaluates the run, given each node's final state, or `None` for a node that is down.
-    pub fn finish(&self, final_states: &[Option<NodeEnd>]) -> Measured {
+    pub(crate) fn finish(&self, final_states: &[Option<NodeEnd>]) -> Measured {
         self.finish_shard(final_states, |_| true)
     }
 
@@ -279,26 +275,18 @@ impl Recorder {
         let live: Vec<usize> =
             (0..final_states.len()).filter(|node| final_states[*node].is_some()).collect();
         // For each write, its latest arrival among the live nodes, or `None` if one of them never got it.
-        let last_arrivals = |reached_by| {
-            let mut last = vec![Some(Duration::ZERO); traces.len()];
-            for node in &live {
-                for (last, at_node) in
-                    last.iter_mut().zip(self.arrivals(reached_by, *node, &traces))
-                {
-                    *last = last.zip(at_node).map(|(one, other)| one.max(other));
-                }
+        let mut reached_all_at = vec![Some(Duration::ZERO); traces.len()];
+        for node in &live {
+            for (last, at_node) in reached_all_at.iter_mut().zip(self.arrivals(*node, &traces)) {
+                *last = last.zip(at_node).map(|(one, other)| one.max(other));
             }
-            last
-        };
-        let (reached_all_at, by_stamp) =
-            (last_arrivals(self.reached_by), last_arrivals(ReachedBy::Stamp));
+        }
         let shard_writes = self.writes.iter().filter(|it| is_in_shard(it.lock().planned.key));
-        for ((trace, at), by_stamp) in shard_writes.zip(&reached_all_at).zip(by_stamp) {
+        for (trace, at) in shard_writes.zip(&reached_all_at) {
             let mut trace = trace.lock();
             let is_held_everywhere = !live.is_empty()
                 && final_states.iter().flatten().all(|final_state| final_state.has_write(&trace));
             trace.reached_all_at = at.filter(|_| is_held_everywhere);
-            trace.reached_all_by_stamp_at = by_stamp.filter(|_| is_held_everywhere);
         }
         let final_states: Vec<&NodeEnd> = final_states.iter().flatten().collect();
         classify_writes(&traces, &reached_all_at, &final_states)
@@ -335,19 +323,13 @@ impl Recorder {
     /// Returns every write with its arrivals at `nodes`.
     pub(in crate::lab) fn history_at(&self, nodes: impl Iterator<Item = usize>) -> History {
         let writes: Vec<Trace> = self.writes.iter().map(|trace| *trace.lock()).collect();
-        let visible =
-            nodes.map(|node| (node, self.arrivals(self.reached_by, node, &writes))).collect();
+        let visible = nodes.map(|node| (node, self.arrivals(node, &writes))).collect();
         History { writes, arrivals_by_node: visible }
     }
 
     /// When each acknowledged write reached `node`.
-    fn arrivals(
-        &self,
-        reached_by: ReachedBy,
-        node: usize,
-        traces: &[Trace],
-    ) -> Vec<Option<Duration>> {
-        if reached_by == ReachedBy::Stamp {
+    fn arrivals(&self, node: usize, traces: &[Trace]) -> Vec<Option<Duration>> {
+        if self.reached_by == ReachedBy::Stamp {
             return self.arrivals_by_stamp(node, traces);
         }
         let mut receipts = self.receipts[node].lock();
@@ -476,7 +458,6 @@ pub(in crate::lab) mod tests {
             ack,
             dot: None,
             reached_all_at: None,
-            reached_all_by_stamp_at: None,
             read_back_latency: None,
         }
     }
@@ -582,7 +563,6 @@ pub(in crate::lab) mod tests {
         recorder.seen(2, 0, stamp(9), ms(2));
         let final_states = [final_state(&[Some(9)]), final_state(&[Some(9)]), None];
         assert_eq!(recorder.finish(&final_states).converge, Samples::new(vec![ms(2_995)], 0));
-        assert_eq!(recorder.history(&final_states).writes[0].reached_all_by_stamp_at, Some(ms(5)));
         let measured = recorder.finish(&[(); 3].map(|()| final_state(&[Some(9)])));
         assert_eq!((measured.converged, measured.unfinished, measured.lost), (0, 1, 0));
     }
@@ -738,6 +718,19 @@ pub(in crate::lab) fn groups_of<T>(
         }
     }
     groups
+}
+
+/// The traffic, conflicts and duration of a run, which the `Recorder` does not track.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(crate) struct Costs {
+    /// Messages that all nodes sent.
+    pub(crate) messages: u64,
+    /// Bytes that all nodes sent.
+    pub(crate) bytes: u64,
+    /// Writes that were discarded for a concurrent one. Each counts once, however many nodes saw it lose.
+    pub(crate) conflicts: u64,
+    /// From the first issue until the run was over.
+    pub(crate) seconds: f64,
 }
 
 /// What the code that drove a run observed, besides the events in the [`Recorder`].

@@ -26,73 +26,73 @@ use serde::{Deserialize, Serialize};
 
 /// Measured durations, some of which may be censored because the operation never finished.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Samples {
+pub(crate) struct Samples {
     finished: Vec<Duration>,
     censored: usize,
 }
 
 /// The percentiles of some samples in milliseconds. A percentile that was not reached is `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Summary {
+pub(crate) struct Summary {
     /// The median.
-    pub p50: Option<f64>,
+    pub(crate) p50: Option<f64>,
     /// The 90th percentile.
-    pub p90: Option<f64>,
+    pub(crate) p90: Option<f64>,
     /// The 99th percentile; with fewer than 100 samples it is their maximum.
-    pub p99: Option<f64>,
+    pub(crate) p99: Option<f64>,
     /// The slowest; not reached as soon as one sample is censored.
-    pub max: Option<f64>,
+    pub(crate) max: Option<f64>,
     /// How many samples there are, the censored ones included.
     #[serde(default)]
-    pub n: usize,
+    pub(crate) n: usize,
     /// How many of them never finished.
     #[serde(default)]
-    pub censored: usize,
+    pub(crate) censored: usize,
 }
 
 /// How the same number differs over repeated runs; `None` is "not reached", above every number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Spread {
+pub(crate) struct Spread {
     /// The median. It is not reached if a middle run did not reach the value. Tables show this field, so some spreads
     /// of a report hold a weighted mean or the maximum here instead.
-    pub median: Option<f64>,
+    pub(crate) median: Option<f64>,
     /// The smallest.
-    pub min: Option<f64>,
+    pub(crate) min: Option<f64>,
     /// The greatest.
-    pub max: Option<f64>,
+    pub(crate) max: Option<f64>,
     /// The first quartile, by nearest rank.
-    pub quartile_low: Option<f64>,
+    pub(crate) quartile_low: Option<f64>,
     /// The third quartile, by nearest rank.
-    pub quartile_high: Option<f64>,
+    pub(crate) quartile_high: Option<f64>,
     /// How many runs there are.
-    pub n: usize,
+    pub(crate) n: usize,
 }
 
 impl Samples {
     /// The samples that finished, in any order, and the number of those that did not.
-    pub fn new(mut finished: Vec<Duration>, censored: usize) -> Self {
+    pub(crate) fn new(mut finished: Vec<Duration>, censored: usize) -> Self {
         finished.sort_unstable();
         Self { finished, censored }
     }
 
     /// How many samples there are, the censored ones included.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.finished.len() + self.censored
     }
 
     /// Whether there is no sample at all.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// How many samples never finished.
-    pub fn censored(&self) -> usize {
+    pub(crate) fn censored(&self) -> usize {
         self.censored
     }
 
     /// The percentile `percent` by nearest rank, or `None` if it falls among the censored samples
     /// or there are no samples. Zero percent is the smallest sample.
-    pub fn percentile(&self, percent: u32) -> Option<Duration> {
+    pub(crate) fn percentile(&self, percent: u32) -> Option<Duration> {
         let rank = nearest_rank(self.len(), percent)?;
         self.finished.get(rank).copied()
     }
@@ -103,7 +103,7 @@ impl Samples {
     }
 
     /// The summary that tables and reports show.
-    pub fn summary(&self) -> Summary {
+    pub(crate) fn summary(&self) -> Summary {
         let percentile_ms = |percent| self.percentile(percent).map(milliseconds);
         Summary {
             p50: percentile_ms(50),
@@ -133,18 +133,11 @@ impl Samples {
         let finished = parts.clone().flat_map(|part| &part.finished).copied().collect();
         Self::new(finished, parts.map(|part| part.censored).sum())
     }
-
-    /// Adds the samples of another run.
-    pub fn merge(&mut self, other: &Samples) {
-        self.finished.extend_from_slice(&other.finished);
-        self.finished.sort_unstable();
-        self.censored += other.censored;
-    }
 }
 
 impl Spread {
     /// The spread of one number per run; `None` stands for a run that did not reach it.
-    pub fn of(observations: &[Option<f64>]) -> Self {
+    pub(crate) fn of(observations: &[Option<f64>]) -> Self {
         let mut reached: Vec<f64> =
             observations.iter().flatten().copied().filter(|it| !it.is_nan()).collect();
         reached.sort_unstable_by(f64::total_cmp);
@@ -184,14 +177,14 @@ impl Spread {
     }
 
     /// The spread of numbers that every run reached.
-    pub fn of_numbers(numbers: impl IntoIterator<Item = f64>) -> Self {
+    pub(crate) fn of_numbers(numbers: impl IntoIterator<Item = f64>) -> Self {
         Self::of(&numbers.into_iter().map(Some).collect::<Vec<_>>())
     }
 }
 
 /// How many times greater the median `now` is than the median `before`, or `None` if either was
 /// not reached, or only `before` is zero. Zero to zero is 1.
-pub fn ratio(now: Option<f64>, before: Option<f64>) -> Option<f64> {
+pub(crate) fn ratio(now: Option<f64>, before: Option<f64>) -> Option<f64> {
     match (now, before) {
         (Some(now), Some(before)) if before > 0.0 => Some(now / before),
         (Some(0.0), Some(0.0)) => Some(1.0),
@@ -201,7 +194,7 @@ pub fn ratio(now: Option<f64>, before: Option<f64>) -> Option<f64> {
 
 /// A duration in milliseconds, to the nearest tenth of a microsecond: finer would print the noise
 /// of the clock.
-pub fn milliseconds(duration: Duration) -> f64 {
+pub(crate) fn milliseconds(duration: Duration) -> f64 {
     (duration.as_nanos() as f64 / 100.0).round() / 10_000.0
 }
 
@@ -227,6 +220,40 @@ fn median_of_sorted(sorted: &[Option<f64>]) -> Option<f64> {
     }
     let low = sorted[sorted.len() / 2 - 1];
     Some((low? + high?) / 2.0)
+}
+
+/// How each percentile differs over runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Percentiles {
+    /// The spread of the runs' medians.
+    pub(crate) p50: Spread,
+    /// The spread of the runs' 90th percentiles.
+    pub(crate) p90: Spread,
+    /// The spread of the runs' 99th percentiles.
+    pub(crate) p99: Spread,
+    /// The spread of the runs' maximums.
+    pub(crate) max: Spread,
+}
+
+impl Percentiles {
+    /// Returns the spread of each percentile over `runs`. `summary` gives the percentiles of one run.
+    pub(in crate::lab) fn of<T>(runs: &[T], summary: fn(&T) -> Summary) -> Self {
+        let spread = |percentile: fn(Summary) -> Option<f64>| {
+            let observations: Vec<_> = runs.iter().map(|run| percentile(summary(run))).collect();
+            Spread::of(&observations)
+        };
+        Self {
+            p50: spread(|summary| summary.p50),
+            p90: spread(|summary| summary.p90),
+            p99: spread(|summary| summary.p99),
+            max: spread(|summary| summary.max),
+        }
+    }
+}
+
+/// Rounds to three decimal places, which is enough for counts per write and for seconds.
+pub(in crate::lab) fn rounded(number: f64) -> f64 {
+    (number * 1_000.0).round() / 1_000.0
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@
 //! of ten; with three nodes that is a wide range.
 //!
 //! Quorumor's schedule has no closed form for larger clusters. To check the simulation, tests run the same code with
-//! synchronous rounds and uniform partners ([`Schedule::InStep`]), and compare that with the closed forms.
+//! synchronous rounds and uniform partners, and compare that with the closed forms.
 //!
 //! An exchange takes the two to four messages of `protocol::gossip::round`, each with the links' latency.
 //!
@@ -40,33 +40,24 @@ use crate::lab::results::statistics;
 use crate::protocol::gossip::INLINE_RANGES_MAX;
 use crate::protocol::model::config::Strategy;
 
-/// When nodes start their rounds, and how they choose partners.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Schedule {
-    /// Quorumor's schedule: each node has its own phase, and takes partners from random permutations.
-    OwnPhases,
-    /// The schedule in the literature: synchronous rounds, with partners chosen uniformly and independently.
-    InStep,
-}
-
 /// The rounds that a write takes until every node has it.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct RoundsExpected {
+pub(crate) struct RoundsExpected {
     /// The median over writes and phases.
-    pub p50: f64,
+    pub(crate) p50: f64,
     /// The 99th percentile over writes and phases.
-    pub p99: f64,
+    pub(crate) p99: f64,
     /// The median of a single run, whose phases are fixed, is below this once in twenty runs.
-    pub run_p50_low: f64,
+    pub(crate) run_p50_low: f64,
     /// The median of a single run is above this once in twenty runs.
-    pub run_p50_high: f64,
+    pub(crate) run_p50_high: f64,
     /// The asymptotic closed form, without its constant; see the top of this file.
-    pub closed_form: f64,
+    pub(crate) closed_form: f64,
 }
 
 impl RoundsExpected {
     /// Multiplies all values by `factor`, to convert rounds into time.
-    pub fn times(self, factor: f64) -> Self {
+    pub(crate) fn times(self, factor: f64) -> Self {
         Self {
             p50: self.p50 * factor,
             p99: self.p99 * factor,
@@ -88,13 +79,6 @@ const SMALL_CLUSTER_NODES_MAX: usize = 32;
 const WRITES_PER_LARGE_CLUSTER: usize = 8;
 /// Large clusters vary little, so fewer of them are simulated: about this many nodes in all.
 const SIMULATED_NODES: usize = 20_000;
-
-/// The rounds expected of this protocol's schedule among `nodes` nodes, from `seed`.
-///
-/// One node needs no round at all.
-pub fn rounds_expected(strategy: Strategy, nodes: usize, seed: u64) -> RoundsExpected {
-    Model { strategy, nodes, latency_rounds: 0.0, classic_fanout: None }.expected_rounds(seed)
-}
 
 /// A Monte Carlo model of gossip rounds. Times are in round periods.
 #[derive(Clone, Copy, PartialEq)]
@@ -240,38 +224,6 @@ fn latest(times: &[f64]) -> f64 {
     times.iter().copied().fold(0.0, f64::max)
 }
 
-/// Simulates one write under `schedule`, with fresh phases, and returns the number of rounds that it takes.
-pub fn play(strategy: Strategy, schedule: Schedule, nodes: usize, rng: &mut fastrand::Rng) -> f64 {
-    let model = Model {
-        strategy,
-        nodes,
-        latency_rounds: 0.0,
-        classic_fanout: (schedule == Schedule::InStep).then_some(1),
-    };
-    let time = latest(&model.arrivals(&model.draw_phases(rng), rng));
-    model.classic_fanout.map_or(time, |_| time.ceil())
-}
-
-/// Returns the leading terms of the closed form (see the module documentation). It is 0 for one node, and at least 1
-/// for more.
-pub fn closed_form(strategy: Strategy, nodes: usize) -> f64 {
-    Model { strategy, nodes, latency_rounds: 0.0, classic_fanout: None }.closed_form()
-}
-
-/// Returns the share of uninformed nodes after one more synchronous round, given their share q = `ignorant` before it.
-/// These are the mean-field recursions of Demers et al. 1987, section 1.3.
-///
-/// With push, a node stays uninformed if no informed node calls it, which has probability e^−(1−q). With pull, it stays
-/// uninformed if its partner is, which has probability q. With push-pull, both must hold.
-pub fn ignorant_after_round(strategy: Strategy, ignorant: f64) -> f64 {
-    let not_called = (ignorant - 1.0).exp();
-    match strategy {
-        Strategy::Push => ignorant * not_called,
-        Strategy::Pull => ignorant * ignorant,
-        Strategy::PushPull => ignorant * ignorant * not_called,
-    }
-}
-
 /// Returns the share s of nodes that a rumor never reaches in a large cluster, if a node stops spreading it with
 /// probability 1/k after each unnecessary call. It solves s = e^−(k+1)(1−s), from Demers et al. 1987, section 1.4, by
 /// fixed-point iteration.
@@ -325,6 +277,54 @@ fn percentile(times: &[f64], percent: u32) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// When nodes start their rounds, and how they choose partners.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    enum Schedule {
+        /// Quorumor's schedule: each node has its own phase, and takes partners from random permutations.
+        OwnPhases,
+        /// The schedule in the literature: synchronous rounds, with partners chosen uniformly and independently.
+        InStep,
+    }
+
+    /// The rounds expected of this protocol's schedule among `nodes` nodes, from `seed`.
+    ///
+    /// One node needs no round at all.
+    fn rounds_expected(strategy: Strategy, nodes: usize, seed: u64) -> RoundsExpected {
+        Model { strategy, nodes, latency_rounds: 0.0, classic_fanout: None }.expected_rounds(seed)
+    }
+
+    /// Simulates one write under `schedule`, with fresh phases, and returns the number of rounds that it takes.
+    fn play(strategy: Strategy, schedule: Schedule, nodes: usize, rng: &mut fastrand::Rng) -> f64 {
+        let model = Model {
+            strategy,
+            nodes,
+            latency_rounds: 0.0,
+            classic_fanout: (schedule == Schedule::InStep).then_some(1),
+        };
+        let time = latest(&model.arrivals(&model.draw_phases(rng), rng));
+        model.classic_fanout.map_or(time, |_| time.ceil())
+    }
+
+    /// Returns the leading terms of the closed form (see the module documentation). It is 0 for one node, and at least 1
+    /// for more.
+    fn closed_form(strategy: Strategy, nodes: usize) -> f64 {
+        Model { strategy, nodes, latency_rounds: 0.0, classic_fanout: None }.closed_form()
+    }
+
+    /// Returns the share of uninformed nodes after one more synchronous round, given their share q = `ignorant` before it.
+    /// These are the mean-field recursions of Demers et al. 1987, section 1.3.
+    ///
+    /// With push, a node stays uninformed if no informed node calls it, which has probability e^−(1−q). With pull, it stays
+    /// uninformed if its partner is, which has probability q. With push-pull, both must hold.
+    fn ignorant_after_round(strategy: Strategy, ignorant: f64) -> f64 {
+        let not_called = (ignorant - 1.0).exp();
+        match strategy {
+            Strategy::Push => ignorant * not_called,
+            Strategy::Pull => ignorant * ignorant,
+            Strategy::PushPull => ignorant * ignorant * not_called,
+        }
+    }
 
     /// With two nodes and push, the arrival is uniform over one period.
     #[test]

@@ -27,13 +27,14 @@ use std::time::Duration;
 use futures_lite::future;
 
 use crate::lab::format::listed;
-use crate::lab::plan::axes::{Axes, GossipMethod};
-use crate::lab::plan::config::{CompareConfig, Consistency, Links, Spreading};
+use crate::lab::plan::config::{
+    CompareConfig, Consistency, GossipMethod, Links, Spreading, fill_if_empty,
+};
 use crate::lab::plan::point::{ATTACHED_PROFILE_NAME, Point};
-use crate::lab::results::extras::count_writers_in_cut;
-use crate::lab::results::finished::{Measurements, Run};
+use crate::lab::results::measures::count_writers_in_cut;
 use crate::lab::results::note::Note;
 use crate::lab::results::note::NoteKind::{Background, Failure, Warning};
+use crate::lab::results::run::{Measurements, Run};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
@@ -129,10 +130,8 @@ pub(crate) struct Attached<'a> {
     pub(crate) coordinator: NodeId,
     /// Whether the coordinator runs on this machine, and so stays reachable without a network.
     pub(crate) is_local: bool,
-    /// The workload. Its mode, strategy, links, interval and fan-out are replaced with the cluster's.
+    /// The workload, and the parameters to vary. For an empty list, the cluster keeps its own setting.
     pub(crate) config: &'a CompareConfig,
-    /// The parameters to vary. For an empty list, the cluster keeps its own setting.
-    pub(crate) axes: &'a Axes,
     /// Receives the progress updates.
     pub(crate) on_update: &'a (dyn Fn(Update<'_>) + Sync),
 }
@@ -160,10 +159,10 @@ impl Attached<'_> {
         let result = future::or(fail_on_stop(stop), future::or(runs, session.keep_alive())).await;
         measurements.notes.extend(session.dropout_notes());
         let close_result = session.close().await;
-        // `axes.methods` are the values of `--strategies`.
+        // `config.methods` are the values of `--strategies`.
         let changes_settings = self.switches_mode(&cluster)
-            || !self.axes.methods.is_empty()
-            || self.axes.varies_gossip();
+            || !self.config.methods.is_empty()
+            || self.config.varies_gossip();
         match &close_result {
             Ok(()) if changes_settings => {
                 if matches!(result, Ok(()) | Err(AttachError::Interrupted)) {
@@ -174,7 +173,7 @@ impl Attached<'_> {
             // The caller reports `NotRestored`. After any other error, the nodes may not have got the request to close.
             Ok(()) | Err(AttachError::NotRestored) => {}
             Err(_) => {
-                let outage = if self.axes.cuts_network || self.axes.failing_node_has_clients {
+                let outage = if self.config.cuts_network || self.config.failing_node_has_clients {
                     " Those that have lost this member wait until the run's planned end."
                 } else {
                     ""
@@ -270,9 +269,9 @@ impl Attached<'_> {
     ) -> Result<(), AttachError> {
         let Structure { layout, fewest_replicas, .. } = cluster.structure.unwrap_or_default();
         let refuse = |message: &str| Err(AttachError::Refused(message.to_owned()));
-        if self.axes.cuts_network && self.config.runs > 1 {
+        if self.config.cuts_network && self.config.runs > 1 {
             return refuse("one cut shows one run: leave out --runs");
-        } else if self.axes.failing_node_has_clients {
+        } else if self.config.failing_node_has_clients {
             if self.points(cluster, session.names().len()).len() * self.config.runs > 1 {
                 return refuse(
                     "one failure shows one run: give each flag a single value, and leave out --runs",
@@ -287,7 +286,8 @@ impl Attached<'_> {
                 );
             }
         }
-        if self.axes.needs_gossip && cluster.mode == Mode::Strong && !self.switches_mode(cluster) {
+        if self.config.needs_gossip && cluster.mode == Mode::Strong && !self.switches_mode(cluster)
+        {
             return Err(AttachError::NoGossip);
         }
         Ok(())
@@ -337,19 +337,19 @@ impl Attached<'_> {
         let mut points = self.points(cluster, session.names().len());
         let capacities = Capacities::read(session).await?;
         capacities.check(self.config, points.iter().any(Point::is_strong), &session.names())?;
-        let makes_cut = self.axes.cuts_network && capacities.allow_faults();
+        let makes_cut = self.config.cuts_network && capacities.allow_faults();
         if makes_cut {
             self.notify(CUT_WARNING);
         }
         self.open_session(session, cluster).await?;
         // The points in the current mode go first.
-        points.sort_by_key(|point| point.configuration.consistency != to_consistency(mode));
+        points.sort_by_key(|point| point.consistency != to_consistency(mode));
         let total = points.len() * self.config.runs;
         // The strategy that the nodes were last told to use. Without `--strategies` it stays `None`, and each node
         // keeps its own.
         let mut current_method = None;
         for point in &points {
-            if point.configuration.consistency != to_consistency(mode) {
+            if point.consistency != to_consistency(mode) {
                 mode = if point.is_strong() { Mode::Strong } else { Mode::Eventual };
                 self.notify(&format!("Switching the cluster to {mode} mode."));
                 session.request(&[COORDINATOR], |_| Command::Switch).await?;
@@ -361,11 +361,8 @@ impl Attached<'_> {
                     .max()
                     .unwrap_or(epoch);
             }
-            let method = GossipMethod {
-                rumor_k: point.conditions.rumor,
-                ..point.configuration.spreading.into()
-            };
-            if !self.axes.methods.is_empty() && current_method.replace(method) != Some(method) {
+            let method = GossipMethod { rumor_k: point.conditions.rumor, ..point.spreading.into() };
+            if !self.config.methods.is_empty() && current_method.replace(method) != Some(method) {
                 self.notify(&format!("Switching the cluster to strategy {method}."));
             }
             let layout = cluster.structure.and_then(|it| it.layout);
@@ -391,7 +388,7 @@ impl Attached<'_> {
             for run in 0..self.config.runs {
                 (self.on_update)(Update::Run { point, total });
                 let run = self.run_once(&runner, run, (mode, epoch), makes_cut).await?;
-                let machines = run.detail.fault_timeline.iter().flat_map(|it| &it.machines);
+                let machines = run.fault_timeline.iter().flat_map(|it| &it.machines);
                 let missing = machines.filter(|it| it.lacks_records).map(|it| it.name.clone());
                 let missing = listed(missing, "and");
                 measurements.runs.push(run);
@@ -467,16 +464,16 @@ impl Attached<'_> {
         let measured = Box::pin(runner.run(run, monitor.first_primary(), &control));
         let watch = monitor.run(expects_failure, &notify, &control);
         let (mut run, load) = future::or(measured, watch).await?;
-        run.detail.dropouts = monitor.dropouts();
-        if point.has_fault_timeline(run.result.run) {
-            let mut timeline = monitor.timeline(point, &load, &run.result);
+        run.dropouts = monitor.dropouts();
+        if point.has_fault_timeline(run.run) {
+            let mut timeline = monitor.timeline(point, &load, &run);
             timeline.has_shards = runner.layout.is_some();
             let cut = timeline.outage().filter(|_| point.cuts_network);
-            run.detail.cut_writers = cut.and_then(|(from, to)| {
+            run.cut_writers = cut.and_then(|(from, to)| {
                 let [from, to] = [from, to].map(Duration::from_secs_f64);
                 count_writers_in_cut(from..to, &load.history)
             });
-            run.detail.stale_reads = timeline.reads.or(run.detail.stale_reads);
+            run.stale_reads = timeline.reads.or(run.stale_reads);
             // If the coordinator was cut off, it has lost all others.
             if timeline
                 .machines
@@ -484,10 +481,10 @@ impl Attached<'_> {
                 .any(|it| it.was_away() && it.name == session.names()[COORDINATOR])
             {
                 let away = timeline.machines.iter().filter(|it| it.was_away());
-                run.detail.dropouts =
+                run.dropouts =
                     away.map(|it| it.as_dropout(monitor.was_primary(&it.name))).collect();
             }
-            run.detail.fault_timeline = Some(timeline);
+            run.fault_timeline = Some(timeline);
         }
         let members = session.ids().len() + session.absent().len();
         if 2 * session.dropout_notes().len() > members {
@@ -497,7 +494,7 @@ impl Attached<'_> {
             return Err(AttachError::Unreachable(format!(
                 "most peers dropped out ({names}), so the run was discarded"
             )));
-        } else if expects_failure && run.detail.dropouts.is_empty() {
+        } else if expects_failure && run.dropouts.is_empty() {
             return Err(AttachError::NoFailure);
         }
         let disks = Disks::read(session).await?.since(&disks_before);
@@ -511,19 +508,19 @@ impl Attached<'_> {
             session.request_all(|_| Command::KeepMode).await?;
             return Err(AttachError::ModeChanged);
         }
-        run.detail.durability = disks_before.durabilities();
+        run.durability = disks_before.durabilities();
         disks.record_in(&mut run, &session.names());
         Ok(run)
     }
 
     /// Returns the points to measure on `nodes` peers. A parameter that the user does not vary has the cluster's value.
     fn points(&self, cluster: &Description, nodes: usize) -> Vec<Point> {
-        let mut points = self.axes.points(&self.config_for(cluster, nodes));
+        let mut points = self.config_for(cluster, nodes).points();
         for point in &mut points {
             // Turn off `reads_back`, with which each client reads its own write at another peer. On real machines the
             // writer would have to signal the reader, and that signal is no faster than the write itself.
             (point.clock, point.conditions.reads_back) = (cluster.clock, false);
-            if self.axes.topologies.is_empty() && !point.is_strong() {
+            if self.config.topologies.is_empty() && !point.is_strong() {
                 point.conditions.topology = cluster.structure.unwrap_or_default().topology;
             }
         }
@@ -540,10 +537,10 @@ impl Attached<'_> {
         layout: Option<Layout>,
     ) -> Option<Variation> {
         let members = session.ids().len() + session.absent().len();
-        let has_overlay = !self.axes.topologies.is_empty() || point.conditions.rumor.is_some();
+        let has_overlay = !self.config.topologies.is_empty() || point.conditions.rumor.is_some();
         let variation = Variation {
-            interval: self.axes.intervals.first().map(|_| point.config.interval),
-            fanout: self.axes.fanouts.first().and(point.config.fanout),
+            interval: self.config.intervals.first().map(|_| point.interval),
+            fanout: self.config.fanouts.first().and(point.fanout),
             overlay: has_overlay.then(|| point.overlay(session.ids().into())),
             // With `--consistency majority`, a write waits for copies on half of the replicas, rounded down. With the
             // writer's own copy, that is a majority. `--attach` refuses the only other guarantee, `session`.
@@ -563,19 +560,18 @@ impl Attached<'_> {
         let profile =
             Profile::parse(ATTACHED_PROFILE_NAME, "description = 'The links of a running cluster'");
         let profile = Arc::new(profile.expect("a well-formed profile"));
-        CompareConfig {
-            consistency: vec![to_consistency(cluster.mode)],
-            strategies: vec![Spreading { eager, strategy }],
-            links: vec![Links { profile, nodes: vec![nodes] }],
-            interval: cluster.interval,
-            fanout: Some(cluster.fanout),
-            ..self.config.clone()
-        }
+        let mut config = self.config.clone();
+        config.links = vec![Links { profile, nodes: vec![nodes] }];
+        fill_if_empty(&mut config.consistencies, [to_consistency(cluster.mode).into()]);
+        fill_if_empty(&mut config.methods, [Spreading { eager, strategy }.into()]);
+        fill_if_empty(&mut config.intervals, [cluster.interval]);
+        fill_if_empty(&mut config.fanouts, [cluster.fanout]);
+        config
     }
 
-    /// Whether the mode of any `--consistency` value (`axes.consistencies`) differs from the cluster's current one.
+    /// Whether the mode of any `--consistency` value (`config.consistencies`) differs from the cluster's current one.
     fn switches_mode(&self, cluster: &Description) -> bool {
-        self.axes.consistencies.iter().any(|level| level.mode != to_consistency(cluster.mode))
+        self.config.consistencies.iter().any(|level| level.mode != to_consistency(cluster.mode))
     }
 
     /// Shows a message now, and also saves it in the report.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_lite::{StreamExt, future};
 use futures_util::stream::FuturesUnordered;
 
+use crate::lab::error::FORMING_TIME_MAX;
 use crate::lab::plan::mix::{APPENDED_BYTES, Mix};
 use crate::lab::plan::point::{Guarantee, Point};
 use crate::lab::plan::read_at::ReadAt;
@@ -23,7 +24,7 @@ use crate::lab::results::staleness::Read;
 use crate::lab::run::observations::RunState;
 use crate::lab::run::outages::Outages;
 use crate::lab::run::readers;
-use crate::lab::run::testbed::{FORMING_TIME_MAX, Testbed};
+use crate::lab::run::testbed::Testbed;
 use crate::lock::Mutex;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::stamp::Stamp;
@@ -87,7 +88,7 @@ impl<B: Testbed> Clients<'_, B> {
                 ..operation
             }
         };
-        let (testbed, deadline) = (self.testbed, self.point.config.deadline);
+        let (testbed, deadline) = (self.testbed, self.point.deadline);
         let schedule = |all: &[PlannedWrite]| all.iter().map(|it| (it.at, *it)).collect::<Vec<_>>();
         let (mut reads_of_writers, reads_of_readers) = future::zip(
             open_loop(
@@ -125,10 +126,9 @@ impl<B: Testbed> Clients<'_, B> {
 
     /// Gives the cluster `--keys` keys that the load does not touch.
     pub(in crate::lab) async fn store_background_keys(&self) {
-        let (config, RunState { workload, planned_writes, .. }) =
-            (&self.point.config, self.run_state);
+        let (point, RunState { workload, planned_writes, .. }) = (self.point, self.run_state);
         let keys =
-            (0..config.keys).map(|key| (Duration::from_secs_f64(key as f64 / config.rate), key));
+            (0..point.keys).map(|key| (Duration::from_secs_f64(key as f64 / point.rate), key));
         let set = |key| async move {
             self.testbed
                 .set(
@@ -138,7 +138,7 @@ impl<B: Testbed> Clients<'_, B> {
                 )
                 .await
         };
-        open_loop(self.testbed, keys.collect(), set, config.deadline).await;
+        open_loop(self.testbed, keys.collect(), set, point.deadline).await;
     }
 
     /// Runs the probes: writes fresh keys, and reads each at another node. A read without an answer is left out,

@@ -16,15 +16,13 @@ use async_io::Timer;
 use futures_lite::future;
 use tempfile::TempDir;
 
-use crate::lab::error::LINKING_TIME_MAX;
-use crate::lab::plan::config::{CompareConfig, Configuration};
+use crate::lab::error::{LINKING_TIME_MAX, RunError};
 use crate::lab::plan::point::Point;
-use crate::lab::results::finished::Run;
 use crate::lab::results::hosts::Hosts;
-use crate::lab::results::result::RunResult;
+use crate::lab::results::run::Run;
 use crate::lab::run::driver::{self, poll_until};
 use crate::lab::run::observations::RunState;
-use crate::lab::run::testbed::{RunError, Testbed, value_in};
+use crate::lab::run::testbed::{Testbed, value_in};
 use crate::lock::Mutex;
 use crate::net::{Emulation, NodeIdentity, Secret};
 use crate::protocol::cluster::table::StoredTable;
@@ -45,8 +43,6 @@ use crate::server::requests::Client;
 use crate::server::rpc::probe::Echoes;
 use crate::server::{Node, NodeConfig, StorageConfig};
 
-pub use crate::lab::error::MeasureError;
-
 /// Limits the number of concurrent handshakes times the number of link ends, n × (n − 1). That allows 2 handshakes at
 /// 100 nodes, and 33 at 25. All nodes use one network thread, and a burst of handshakes that delays it makes their
 /// failure detectors suspect each other.
@@ -61,28 +57,6 @@ const SETTLING_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The poll interval while the nodes are linking.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// Performs run number `run` of one configuration.
-///
-/// # Errors
-/// When the cluster cannot be set up; nothing was measured then.
-pub async fn measure(
-    config: &CompareConfig,
-    configuration: &Configuration,
-    run: usize,
-) -> Result<RunResult, MeasureError> {
-    match measure_point(&Point::new(config, configuration), run, future::pending()).await {
-        Ok(run) => Ok(run.result),
-        Err(RunError::Cluster(error)) => Err(error),
-        // These errors need shards, a workload, data directories or a stop signal, none of which is used here.
-        Err(
-            RunError::Interrupted
-            | RunError::NotFormed
-            | RunError::NotLoaded
-            | RunError::Directory(_),
-        ) => Err(MeasureError::NotOpened),
-    }
-}
 
 /// Performs one run of `point`. If `stop` completes first, it still closes the nodes and removes their files.
 pub(crate) async fn measure_point(
@@ -99,7 +73,7 @@ pub(crate) async fn measure_point(
         // Record how closely the emulation kept to the profile's delays.
         let emulations =
             testbed.running_nodes().into_iter().filter_map(|node| node.config().emulation.clone());
-        run.detail.measures.record_delays(emulations.flat_map(|emulation| emulation.delays()));
+        run.measures.record_delays(emulations.flat_map(|emulation| emulation.delays()));
         Ok(run)
     });
     let stopped = async {
@@ -157,14 +131,13 @@ struct RealTestbed<'a> {
 
 impl<'a> RealTestbed<'a> {
     fn new(point: &'a Point, run_state: Arc<RunState>) -> Result<Self, RunError> {
-        let identities = (0..point.configuration.nodes).map(|_| NodeIdentity::fresh());
-        let identities: Vec<_> =
-            identities.collect::<Result<_, _>>().map_err(MeasureError::from)?;
+        let identities = (0..point.nodes).map(|_| NodeIdentity::fresh());
+        let identities: Vec<_> = identities.collect::<Result<_, _>>()?;
         Ok(Self {
             point,
             run_state,
             clock_zero: Instant::now(),
-            secret: Secret::ephemeral().map_err(MeasureError::from)?,
+            secret: Secret::ephemeral()?,
             overlay: point.overlay(identities.iter().map(NodeIdentity::node_id).collect()),
             nodes: identities.iter().map(|_| Mutex::default()).collect(),
             identities,
@@ -189,8 +162,8 @@ impl<'a> RealTestbed<'a> {
     }
 
     /// Starts a node, without links, and adds it to `nodes`.
-    async fn launch(&self, number: usize) -> Result<Node, MeasureError> {
-        let Point { config, configuration, clock, conditions, .. } = self.point;
+    async fn launch(&self, number: usize) -> Result<Node, RunError> {
+        let point @ Point { clock, conditions, .. } = self.point;
         let (seed, layout) = (self.run_state.workload.seed, self.point.layout());
         let mut node_config =
             NodeConfig::new(format!("n{}", number + 1), self.identities[number].clone());
@@ -203,16 +176,16 @@ impl<'a> RealTestbed<'a> {
         // partitioned cluster, and to a node that joins after the others.
         let joins_late = number >= self.point.initial_node_count();
         node_config.expects_peers = (layout.is_some() && number > 0) || joins_late;
-        node_config.strategy = configuration.spreading.strategy;
-        node_config.eager = configuration.spreading.eager;
-        node_config.interval = config.interval;
-        node_config.fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
+        node_config.strategy = point.spreading.strategy;
+        node_config.eager = point.spreading.eager;
+        node_config.interval = point.interval;
+        node_config.fanout = point.fanout.unwrap_or(FANOUT_DEFAULT);
         node_config.seed = Some(seed);
         node_config.trace = true;
         // All nodes use node 0's queue for the profile's shared medium, such as Wi-Fi.
         let first_emulation = self.node(0).and_then(|first| first.config().emulation.clone());
         node_config.emulation = Some(
-            Emulation::new((*configuration.profile).clone(), number, seed)
+            Emulation::new((*point.profile).clone(), number, seed)
                 .sharing_medium_with(first_emulation.as_ref()),
         );
         node_config.storage = self.data_folder.as_ref().map(|it| StorageConfig {
@@ -428,7 +401,7 @@ fn traffic_of(node: &Node) -> TrafficCounters {
 }
 
 /// Dials all pairs of nodes, a few at a time, and waits until each node is linked with all others.
-async fn link_all(nodes: &[Node]) -> Result<(), MeasureError> {
+async fn link_all(nodes: &[Node]) -> Result<(), RunError> {
     // Each link counts twice, once at each end.
     let wanted = nodes.len() * nodes.len().saturating_sub(1);
     let mut pairs = (0..nodes.len()).flat_map(|node| (0..node).map(move |peer| (node, peer)));
@@ -441,7 +414,7 @@ async fn link_all(nodes: &[Node]) -> Result<(), MeasureError> {
         if linked > most_linked {
             (most_linked, last_progress_at) = (linked, Instant::now());
         } else if last_progress_at.elapsed() > LINKING_TIME_MAX {
-            return Err(MeasureError::NotLinked { linked, wanted });
+            return Err(RunError::NotLinked { linked, wanted });
         }
         let concurrent_handshakes =
             (HANDSHAKES_TIMES_LINK_ENDS_MAX / wanted).max(CONCURRENT_HANDSHAKES_MIN);
@@ -461,11 +434,11 @@ mod tests {
     use super::*;
     use crate::lab::plan::config::tests::small_config;
 
-    /// The future must be `Send`, because programs spawn it on a multi-threaded executor.
+    /// The future must be `Send`, so that it can be spawned on a multi-threaded executor.
     #[test]
     fn a_measurement_can_run_on_another_thread() {
-        let config = CompareConfig { writes: 5, ..small_config() };
-        let measured = async move { measure(&config, &config.configurations()[0], 0).await };
+        let point = Point { writes: 5, ..small_config().points().remove(0) };
+        let measured = async move { measure_point(&point, 0, future::pending()).await };
         let run = futures_lite::future::block_on(async_global_executor::spawn(measured)).unwrap();
         assert_eq!((run.acked, run.converged), (5, 5));
     }

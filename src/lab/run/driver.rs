@@ -11,29 +11,29 @@ use std::time::Duration;
 
 use futures_lite::future;
 
-use crate::lab::error::MeasureError;
+use crate::lab::error::{FORMING_TIME_MAX, RunError};
 use crate::lab::plan::point::{Joiner, Point};
 use crate::lab::plan::workload::key_name;
 use crate::lab::results::explanation::{Evidence, Explanation, PeerNotes, RoundTrips};
 use crate::lab::results::faults::FaultTimeline;
-use crate::lab::results::finished::Run;
 use crate::lab::results::footprint::Footprint;
 use crate::lab::results::hosts::Hosts;
 use crate::lab::results::placement::{Placement, ShardNodes};
 use crate::lab::results::record::{
-    AVAILABLE_WITHIN, DeliveryHop, Measured, NodeEnd, Observed, Trace,
+    AVAILABLE_WITHIN, Costs, DeliveryHop, Measured, NodeEnd, Observed, Trace,
 };
-use crate::lab::results::result::{Costs, Verdict, rounded};
+use crate::lab::results::run::Run;
 use crate::lab::results::saturation::{CpuLoad, LoadMeter};
 use crate::lab::results::staleness::Read;
-use crate::lab::results::statistics::{Samples, milliseconds};
+use crate::lab::results::statistics::{Samples, milliseconds, rounded};
 use crate::lab::results::traffic::Traffic;
+use crate::lab::results::verdict::Verdict;
 use crate::lab::run::clients::{AnsweredRead, Clients};
 use crate::lab::run::explain;
 use crate::lab::run::fault_watch::FaultWatch;
 use crate::lab::run::observations::RunState;
 use crate::lab::run::outages::Outages;
-use crate::lab::run::testbed::{FORMING_TIME_MAX, RunError, Testbed};
+use crate::lab::run::testbed::Testbed;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::shard::Shard;
 
@@ -82,7 +82,7 @@ pub(in crate::lab) async fn measure(
     let mut load = run_load(&clients).await;
     let mut run = evaluate(&clients, &load).await;
     if let Some(observed) = load.observed.take() {
-        run.detail.explanation = Box::pin(explain_run(&clients, &load, &run, observed)).await;
+        run.explanation = Box::pin(explain_run(&clients, &load, &run, observed)).await;
     }
     // If the experiment kept a node (the `joiner`) absent during the load, measure how it catches up.
     if point.conditions.joiner.is_some() {
@@ -100,7 +100,7 @@ async fn explain_run(
 ) -> Option<Explanation> {
     let has_one_primary = point.is_strong() && point.layout().is_none();
     let mut evidence = Evidence {
-        run: &run.result,
+        run: &run,
         is_sharded: point.layout().is_some(),
         history: &run_state.recorder.history_at(testbed.running().into_iter()),
         first_primary: has_one_primary.then(|| load.names[load.profile_indexes[0]].clone()),
@@ -113,7 +113,7 @@ async fn explain_run(
     if !pairs.is_empty() {
         let reads = explain::make_pairs(testbed, point, &pairs).await;
         let agree = || replicas_agree(testbed, placement).then_some(());
-        poll_until(testbed, point.config.deadline, agree).await;
+        poll_until(testbed, point.deadline, agree).await;
         evidence.peers =
             explain::finish(testbed, (&load.profile_indexes, &load.names), Duration::ZERO);
         explanation.add_reads(&evidence, &reads);
@@ -142,7 +142,7 @@ async fn run_load(clients: &Clients<'_, impl Testbed>) -> Load {
 
     // The meter shows whether this machine's CPU limited a real run.
     let sent = || Traffic::of(testbed.sent(), point.is_strong());
-    let cpu_meter = (!point.config.simulate).then(LoadMeter::start);
+    let cpu_meter = (!point.simulate).then(LoadMeter::start);
     let sent_before = sent();
     run_state.record_load_start(testbed.now());
     let mut watch = FaultWatch::new(testbed, point, run_state, first_shard);
@@ -150,12 +150,12 @@ async fn run_load(clients: &Clients<'_, impl Testbed>) -> Load {
         let applied =
             future::zip(clients.apply_load(&outages), outages.apply(testbed, placement)).await;
         let agree = || replicas_agree(testbed, placement).then_some(());
-        (applied, poll_until(testbed, point.config.deadline, agree).await.is_some())
+        (applied, poll_until(testbed, point.deadline, agree).await.is_some())
     };
     let ((reads, voters_down), has_converged) = future::or(load, watch.run()).await;
     let seconds = run_state.elapsed(testbed.now()).as_secs_f64();
     let (traffic, conflicts) = (sent().since(sent_before), run_state.conflict_count());
-    let profile = &point.configuration.profile;
+    let profile = &point.profile;
     let names = Vec::from_iter(profile_indexes.iter().map(|it| profile.node_name(*it, "n")));
     Load {
         cpu: cpu_meter.and_then(|meter| meter.read()),
@@ -206,19 +206,18 @@ async fn evaluate(clients: &Clients<'_, impl Testbed>, load: &Load) -> Run {
 
     let mut run = Run::new(point, run_state.run, &run_state.recorder, observed);
     run.traces.iter_mut().for_each(|it| it.planned.node = load.profile_indexes[it.planned.node]);
-    let Run { result, detail, .. } = &mut run;
-    (detail.stranded, detail.fault_timeline) = (stranded_count, load.timeline.clone());
-    detail.durability = vec![point.durability()];
-    detail.busy_percent = load.cpu.as_ref().map(|cpu| cpu.busy_percent);
-    detail.measures.queued_percent = load.cpu.as_ref().map(|cpu| cpu.queued_percent);
-    detail.measures.voters = Some(placement.shards[0].voters.len()).filter(|count| *count > 0);
-    detail.measures.voters_down = detail.measures.voters.and(Some(load.voters_down));
+    (run.stranded, run.fault_timeline) = (stranded_count, load.timeline.clone());
+    run.durability = vec![point.durability()];
+    run.busy_percent = load.cpu.as_ref().map(|cpu| cpu.busy_percent);
+    run.measures.queued_percent = load.cpu.as_ref().map(|cpu| cpu.queued_percent);
+    run.measures.voters = Some(placement.shards[0].voters.len()).filter(|count| *count > 0);
+    run.measures.voters_down = run.measures.voters.and(Some(load.voters_down));
     // `point.shape`, the numbers of shards and replicas, is present only if the experiment compares layouts. It is then
     // present for the unpartitioned cluster too, for which `point.layout()` is `None`. The JSON's `layout` is a
     // `Footprint`: the shape with the run's memory use, traffic and tolerated failures.
     let (traffic, may_refuse) = (load.traffic, point.expects_refusals());
-    detail.layout = point.shape.map(|shape| {
-        Footprint::of_run(shape, &final_placement, &memory, traffic, &by_shard, may_refuse, result)
+    run.layout = point.shape.map(|shape| {
+        Footprint::of_run(shape, &final_placement, &memory, traffic, &by_shard, may_refuse, &run)
     });
     if load_has_reads {
         record_reads(load, point, run_state, &mut run);
@@ -250,8 +249,8 @@ async fn form_cluster(testbed: &impl Testbed, point: &Point) -> Result<Placement
         None if point.layout().is_some() => return Err(RunError::NotFormed),
         // Simulated runs cannot fail here, because the public `simulated::measure` returns no error. Go on instead. If
         // writes are then not acknowledged, the run's verdict shows it.
-        None if point.config.simulate => Placement::unsharded(testbed),
-        None => return Err(MeasureError::NotOpened.into()),
+        None if point.simulate => Placement::unsharded(testbed),
+        None => return Err(RunError::NotOpened),
     };
     // A shard's first replica is its preferred primary, unless that replica is no voter.
     let has_preferred_primary = |shard: &ShardNodes| {
@@ -271,7 +270,7 @@ async fn form_cluster(testbed: &impl Testbed, point: &Point) -> Result<Placement
 /// stops that node.
 async fn prepare_for_load(clients: &Clients<'_, impl Testbed>) -> Result<(), RunError> {
     let Clients { testbed, point, placement, .. } = *clients;
-    let (deadline, last_node) = (point.config.deadline, testbed.size() - 1);
+    let (deadline, last_node) = (point.deadline, testbed.size() - 1);
     if point.conditions.workload.is_some() {
         clients.store_load_keys().await.then_some(()).ok_or(RunError::NotLoaded)?;
         let agreed = poll_until(testbed, FORMING_TIME_MAX, || {
@@ -284,7 +283,7 @@ async fn prepare_for_load(clients: &Clients<'_, impl Testbed>) -> Result<(), Run
         clients.store_background_keys().await;
         poll_until(testbed, deadline, || replicas_agree(testbed, placement).then_some(())).await;
         if joiner == Joiner::Returning {
-            if point.starts_after_forming {
+            if point.starts_after_forming() {
                 // The cluster was formed without the last node, which has not been started yet. It must join the
                 // cluster once, so that it can return later.
                 testbed.start(last_node).await?;
@@ -469,7 +468,7 @@ fn check_staleness(read: &AnsweredRead, run_state: &RunState) -> Read {
 
 /// Adds the latency and availability of the load's reads to `run`.
 fn record_reads(Load { reads, costs, .. }: &Load, point: &Point, state: &RunState, run: &mut Run) {
-    let (result, measures) = (&mut run.result, &mut run.detail.measures);
+    let measures = &mut run.measures;
     let is_acked_in_time = |trace: &&Trace| {
         let times = trace.issued_at.zip(trace.ack);
         times.is_some_and(|(issued, (acked, _))| acked <= issued + AVAILABLE_WITHIN)
@@ -478,7 +477,7 @@ fn record_reads(Load { reads, costs, .. }: &Load, point: &Point, state: &RunStat
     // counted once, by its read, whose `is_in_time` includes the write. Otherwise writers and readers are separate
     // clients.
     let (reads_issued, writers_served) = if point.conditions.reads_back {
-        (result.acked, 0)
+        (run.acked, 0)
     } else {
         (state.planned_reads.len(), run.traces.iter().filter(is_acked_in_time).count())
     };
@@ -487,7 +486,7 @@ fn record_reads(Load { reads, costs, .. }: &Load, point: &Point, state: &RunStat
         Samples::new(reads.iter().map(|read| read.latency).collect(), unanswered).summary();
     (measures.read_p50_ms, measures.read_p99_ms) = (summary.p50, summary.p99);
     let clients_served = writers_served + reads.iter().filter(|read| read.is_in_time).count();
-    let client_count = result.writes + state.planned_reads.len();
+    let client_count = run.writes + state.planned_reads.len();
     // This is the percentage of clients that were served in time. Despite the word "pairs" in the field's name, a
     // client that only writes or only reads counts too.
     measures.pairs_available_percent =
@@ -498,13 +497,13 @@ fn record_reads(Load { reads, costs, .. }: &Load, point: &Point, state: &RunStat
     }
     (measures.reads, measures.reads_unanswered) = (Some(reads_issued), Some(unanswered));
     measures.messages_per_operation =
-        Some(rounded(costs.messages as f64 / (result.writes + reads_issued).max(1) as f64));
-    if result.writes == 0 {
-        (result.messages_per_write, result.bytes_per_write) = (f64::NAN, f64::NAN);
+        Some(rounded(costs.messages as f64 / (run.writes + reads_issued).max(1) as f64));
+    if run.writes == 0 {
+        (run.messages_per_write, run.bytes_per_write) = (f64::NAN, f64::NAN);
     }
     // Unless the point expects refusals, an unanswered read is as bad as an unacknowledged write.
     if unanswered > 0 && !point.expects_refusals() {
-        result.verdict = result.verdict.max(Verdict::Unacknowledged);
+        run.verdict = run.verdict.max(Verdict::Unacknowledged);
     }
 }
 
@@ -524,13 +523,13 @@ async fn measure_catch_up(
             .filter(|placement| replicas_agree(testbed, placement))
             .map(|_| testbed.now().since(began_at))
     };
-    let catch_up_time = poll_until(testbed, point.config.deadline, elapsed_if_caught_up).await;
-    let measures = &mut run.detail.measures;
+    let catch_up_time = poll_until(testbed, point.deadline, elapsed_if_caught_up).await;
+    let measures = &mut run.measures;
     measures.catch_up_ms = catch_up_time.map(milliseconds);
     measures.catch_up_bytes =
         catch_up_time.map(|_| sent_bytes().saturating_sub(bytes_before) as f64);
     if catch_up_time.is_none() {
-        run.result.verdict = run.result.verdict.max(Verdict::Unfinished);
+        run.verdict = run.verdict.max(Verdict::Unfinished);
     }
     Ok(())
 }

@@ -54,7 +54,7 @@ impl Pings {
 
 /// Returns how long the nodes must keep their traces.
 pub(super) fn trace_time(point: &Point) -> Duration {
-    point.config.issuing() + 3 * point.config.deadline
+    point.issuing() + 3 * point.deadline
 }
 
 /// Pings the idle links, and then starts each running node's trace.
@@ -79,7 +79,7 @@ pub(super) async fn make_pairs(
     testbed.running().iter().for_each(|node| testbed.start_trace(*node, trace_time(point)));
     let now = || testbed.now().since(Time::START);
     let make = async |PlannedPair { writer, reader, key, .. }| {
-        let value = value_of_write(!0, key, point.config.value_bytes.max(VALUE_HEAD_BYTES));
+        let value = value_of_write(!0, key, point.value_bytes.max(VALUE_HEAD_BYTES));
         let (key, sent_at) = (key_name(key), now());
         testbed.record(writer, Note::Request);
         let stamp = testbed.set(writer, &key, &value).await?.stamp;
@@ -90,7 +90,7 @@ pub(super) async fn make_pairs(
         Some(FollowingRead { stamp, reader, began, ended: now(), is_stale })
     };
     let schedule = pairs.iter().map(|it| (it.at, *it)).collect();
-    open_loop(testbed, schedule, make, point.config.deadline).await
+    open_loop(testbed, schedule, make, point.deadline).await
 }
 
 /// Ends the traces of the running `nodes`. `names` is by node number.

@@ -65,7 +65,7 @@ impl<'a, B: Testbed> FaultWatch<'a, B> {
         if !point.has_fault_timeline(run_state.run) {
             return None;
         }
-        let cut_off = cut_off_periods(&point.configuration.profile, names.len(), seconds);
+        let cut_off = cut_off_periods(&point.profile, names.len(), seconds);
         let machines = Vec::from_iter(names.iter().enumerate().map(|(node, name)| {
             let mut down = outages.periods_of(node, seconds);
             if down.is_empty() && testbed.id(node).is_none() {

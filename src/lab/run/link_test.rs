@@ -20,8 +20,7 @@ use futures_lite::future;
 
 use super::attached::{AttachError, MemberRpc};
 use crate::lab::results::network::{Member, Network, Pair, Path, lower_median, median};
-use crate::lab::results::result::rounded;
-use crate::lab::results::statistics::milliseconds;
+use crate::lab::results::statistics::{milliseconds, rounded};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::server::rpc::probe::{Command, Echoes, Outcome};

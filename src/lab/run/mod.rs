@@ -9,7 +9,7 @@
 
 pub(crate) mod attached;
 pub(super) mod clients;
-pub mod cluster;
+pub(crate) mod cluster;
 pub(super) mod driver;
 mod explain;
 mod fault_watch;
@@ -21,5 +21,5 @@ pub mod parallel;
 pub(crate) mod peak;
 pub(crate) mod program;
 mod readers;
-pub mod simulated;
+pub(crate) mod simulated;
 pub(super) mod testbed;

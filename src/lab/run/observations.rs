@@ -35,17 +35,17 @@ pub(in crate::lab) struct RunState {
 impl RunState {
     /// Plans run number `run` of `point`.
     pub(in crate::lab) fn new(point: &Point, run: usize) -> Self {
-        let (nodes, has_joiner) = (point.configuration.nodes, point.conditions.joiner.is_some());
+        let (nodes, has_joiner) = (point.nodes, point.conditions.joiner.is_some());
         // A node that joins after the load is the last one, and gets no writes. Nor do the nodes that are down.
         let mut writers: Vec<_> = (0..nodes - usize::from(has_joiner)).collect();
         // The complement of the seed keeps this order independent of the load, which uses the seed itself.
-        fastrand::Rng::with_seed(!point.config.run_seed(run)).shuffle(&mut writers);
+        fastrand::Rng::with_seed(!point.run_seed(run)).shuffle(&mut writers);
         let failure_order = writers.clone();
         writers.drain(..point.conditions.down);
         writers.sort_unstable();
-        let mut workload = point.config.workload(writers.len(), run);
+        let mut workload = point.workload(writers.len(), run);
         let [mut planned_writes, mut planned_reads] = match point.conditions.workload {
-            Some(mix) => mix.plan_operations(&workload, point.zipf_ranks),
+            Some(mix) => mix.plan_operations(&workload),
             None => [workload.plan(), Vec::new()],
         };
         for write in planned_writes.iter_mut().chain(&mut planned_reads) {

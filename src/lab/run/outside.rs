@@ -14,13 +14,11 @@ use std::time::{Duration, Instant};
 
 use redis::{Client, Connection, RedisError, cmd};
 
-use crate::lab::plan::config::{CompareConfig, Configuration, Consistency, Spreading};
+use crate::lab::plan::config::CompareConfig;
 use crate::lab::plan::point::Point;
 use crate::lab::plan::workload::{PlannedWrite, Workload};
-use crate::lab::results::finished::Run;
-use crate::lab::results::record::{NodeEnd, Observed, Recorder};
-use crate::lab::results::result::Costs;
-use crate::protocol::model::config::Strategy;
+use crate::lab::results::record::{Costs, NodeEnd, Observed, Recorder};
+use crate::lab::results::run::Run;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 use crate::protocol::profile::Profile;
@@ -104,28 +102,23 @@ impl FromStr for Store {
 }
 
 impl Store {
-    /// Returns the experiment that measures this store with the workload of `config`. Its mode, strategy and profile
-    /// are placeholders.
-    pub(crate) fn point(&self, config: &CompareConfig) -> Point {
+    /// Returns the experiment that measures this store with the workload of `config`, at `rate` writes per second. Its
+    /// profile is a placeholder.
+    pub(crate) fn point(&self, config: &CompareConfig, rate: f64) -> Point {
         let profile = Profile::parse("outside", "description = 'The links of other servers'");
-        let configuration = Configuration {
-            consistency: Consistency::Eventual,
-            spreading: Spreading { eager: true, strategy: Strategy::PushPull },
-            profile: Arc::new(profile.expect("a well-formed profile")),
-            nodes: self.servers.len(),
-        };
-        let mut point =
-            Point::new(&CompareConfig { keys: config.writes, ..config.clone() }, &configuration);
-        point.conditions.store = Some(self.name.clone());
+        let profile = Arc::new(profile.expect("a well-formed profile"));
+        let mut point = Point::external(config, profile, self.servers.len());
+        (point.rate, point.keys, point.conditions.store) =
+            (rate, config.writes, Some(self.name.clone()));
         point
     }
 
     /// Performs run number `run`. Blocks.
     pub(crate) fn measure(&self, point: &Point, run: usize) -> Result<Run, String> {
-        let workload = point.config.workload(1, run);
+        let workload = point.workload(1, run);
         let plan: Vec<_> =
             workload.plan().into_iter().map(|it| PlannedWrite { key: it.index, ..it }).collect();
-        let writers = self.connect_writers(point.config.rate)?;
+        let writers = self.connect_writers(point.rate)?;
         let readers = (1..self.servers.len())
             .map(|server| self.connect(server))
             .collect::<Result<Vec<_>, _>>()?;
@@ -244,7 +237,7 @@ impl RunState<'_> {
             let written: Vec<_> =
                 writing.into_iter().map(|thread| thread.join().expect("no panic")).collect();
             let written: Result<(), _> = written.into_iter().collect();
-            let timeout = if written.is_ok() { self.point.config.deadline } else { Duration::ZERO };
+            let timeout = if written.is_ok() { self.point.deadline } else { Duration::ZERO };
             self.polling_ends_at.get_or_init(|| Instant::now() + timeout);
             written
                 .and(polling.into_iter().map(|thread| thread.join().expect("no panic")).collect())
@@ -258,7 +251,7 @@ impl RunState<'_> {
         mut connection: Connection,
         readers: &[Sender<(usize, Duration)>],
     ) -> Result<(), String> {
-        let ttl = self.point.config.issuing() + self.point.config.deadline + TTL_MARGIN;
+        let ttl = self.point.issuing() + self.point.deadline + TTL_MARGIN;
         while let Some(write) = self.plan.get(self.next_write.fetch_add(1, Ordering::Relaxed)) {
             let mut set = cmd("SET");
             set.arg(self.key(write.index))
@@ -370,9 +363,9 @@ impl RunState<'_> {
             (final_states.into_iter().map(Some).collect(), Costs { seconds, ..Costs::default() });
         let observed = Observed { final_states, costs, node_names, ..Observed::default() };
         let mut run = Run::new(self.point, run, &self.recorder, observed);
-        run.detail.measures.record_resolution(timing_errors);
+        run.measures.record_resolution(timing_errors);
         // A client cannot see the servers' replication traffic.
-        (run.result.messages_per_write, run.result.bytes_per_write) = (f64::NAN, f64::NAN);
+        (run.messages_per_write, run.bytes_per_write) = (f64::NAN, f64::NAN);
         run
     }
 }

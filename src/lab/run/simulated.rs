@@ -18,15 +18,14 @@ use std::time::Duration;
 
 use futures_lite::future;
 
-use crate::lab::plan::config::{CompareConfig, Configuration};
+use crate::lab::error::RunError;
 use crate::lab::plan::mix::Mix;
 use crate::lab::plan::point::Point;
-use crate::lab::results::finished::Run;
 use crate::lab::results::hosts::Hosts;
-use crate::lab::results::result::RunResult;
+use crate::lab::results::run::Run;
 use crate::lab::run::driver;
 use crate::lab::run::observations::RunState;
-use crate::lab::run::testbed::{RunError, Testbed, value_in};
+use crate::lab::run::testbed::{Testbed, value_in};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::command::operation::Answer;
@@ -42,13 +41,6 @@ use crate::server::rpc::probe::Echoes;
 use crate::sim::experiment::Experiment;
 use crate::sim::plan::{Settings, StrongSettings};
 use crate::sim::rig::{Rig, RigOptions, RigOutput};
-
-/// Performs run number `run` of one configuration.
-pub fn measure(config: &CompareConfig, configuration: &Configuration, run: usize) -> RunResult {
-    measure_point(&Point::new(config, configuration), run)
-        .expect("only shards can fail to form")
-        .result
-}
 
 /// Performs run number `run` of `point`.
 pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> {
@@ -77,17 +69,16 @@ pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> 
 
 /// Creates the simulated cluster for `point`.
 fn build_rig(point: &Point, seed: u64) -> Rig {
-    let Point { config, configuration, .. } = point;
     // The cluster starts in strong mode (`starts`), and stays in it (`is_judged`).
     let strong = StrongSettings { starts: true, voters: point.voter_count(), is_judged: true };
     let experiment = Experiment {
-        nodes: configuration.nodes,
-        profile: (*configuration.profile).clone(),
+        nodes: point.nodes,
+        profile: (*point.profile).clone(),
         settings: Settings {
-            strategy: configuration.spreading.strategy,
-            eager: configuration.spreading.eager,
-            interval: config.interval,
-            fanout: config.fanout.unwrap_or(FANOUT_DEFAULT),
+            strategy: point.spreading.strategy,
+            eager: point.spreading.eager,
+            interval: point.interval,
+            fanout: point.fanout.unwrap_or(FANOUT_DEFAULT),
             strong: point.is_strong().then_some(strong),
             roster: point.is_strong() || point.shape.is_some(),
             durability: point.durability(),
@@ -95,13 +86,13 @@ fn build_rig(point: &Point, seed: u64) -> Rig {
         },
         // The driver's clients issue the writes.
         writes: Vec::new(),
-        deadline: config.deadline,
+        deadline: point.deadline,
         seed,
     };
     let options = RigOptions {
         clock: point.clock,
         layout: point.layout(),
-        overlay: point.overlay((0..configuration.nodes).map(Rig::id).collect()),
+        overlay: point.overlay((0..point.nodes).map(Rig::id).collect()),
         initial_members: point.initial_node_count(),
         starts_nodes_later: point.conditions.joiner.is_some(),
         decides_locally: point.conditions.workload == Some(Mix::Append),
@@ -241,7 +232,7 @@ impl SimulatedTestbed<'_> {
 
 impl Hosts for SimulatedTestbed<'_> {
     fn size(&self) -> usize {
-        self.point.configuration.nodes
+        self.point.nodes
     }
 
     fn id(&self, node: usize) -> Option<NodeId> {

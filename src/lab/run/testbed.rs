@@ -3,34 +3,13 @@
 
 use std::time::Duration;
 
-use crate::lab::error::MeasureError;
+use crate::lab::error::RunError;
 use crate::lab::results::hosts::Hosts;
 use crate::protocol::command::operation::Answer;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::narration::recording::{Note, Timeline};
 use crate::protocol::wire::outcome::Written;
 use crate::server::rpc::probe::Echoes;
-
-/// The time limit of each step before the load: forming the cluster, storing a workload's keys, or adding a node.
-pub(in crate::lab) const FORMING_TIME_MAX: Duration = Duration::from_secs(60);
-
-/// Why a run could not be made.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum RunError {
-    #[error(transparent)]
-    Cluster(#[from] MeasureError),
-    #[error("cannot make a temporary data directory: {0}")]
-    Directory(#[from] std::io::Error),
-    #[error(
-        "after {FORMING_TIME_MAX:?} the shards were not all placed and open: use fewer --shards or \
-         --nodes, or a faster profile"
-    )]
-    NotFormed,
-    #[error("the keys could not be stored before the load: lower --values or --rate")]
-    NotLoaded,
-    #[error("interrupted")]
-    Interrupted,
-}
 
 /// Extracts the value from the answer to a `GET`. Returns `Some(None)` for a missing key, and `None` for an error.
 pub(super) fn value_in(answer: Answer) -> Option<Option<Vec<u8>>> {

@@ -9,7 +9,6 @@
 use self::Quantity::{Bytes, Count, Median, Messages, OtherTime, P99, Rounds, Share};
 use self::Wait::{Reader, ToAll, Writer};
 use crate::lab::format::{bytes, number, share, short};
-use crate::lab::results::convergence;
 use crate::lab::results::inversions::Inversions;
 use crate::lab::results::statistics::Spread;
 use crate::lab::summary::row::{Row, pooled};
@@ -68,9 +67,9 @@ pub(in crate::lab) const fn metric(
 
 /// The time from a write's issue to its acknowledgement.
 pub(in crate::lab) const WRITE_LATENCY: Metric =
-    metric("Writer's wait", Median(Writer), |row| row.summary.ack_ms.p50);
+    metric("Writer's wait", Median(Writer), |row| row.ack_ms.p50);
 pub(in crate::lab) const LONGEST_WAIT: Metric =
-    metric("Longest wait", OtherTime, |row| row.summary.ack_ms.max.worst());
+    metric("Longest wait", OtherTime, |row| row.ack_ms.max.worst());
 pub(in crate::lab) const READ_LATENCY: Metric =
     metric("Reader's wait", Median(Reader), |row| row.measure_spread(|it| it.read_p50_ms));
 /// How many gossip rounds the median write takes to reach all replicas, in the runs where only rounds spread writes. It
@@ -84,29 +83,29 @@ pub(in crate::lab) const ROUNDS: Metric = Metric {
         let classic_model = row.runs[0]
             .epidemic_model()
             .filter(|model| model.classic_fanout.is_some() && ends_in_round(model.latency_rounds));
-        classic_model.and(row.runs[0].result.rounds_expected).map(|it| it.closed_form)
+        classic_model.and(row.runs[0].rounds_expected).map(|it| it.closed_form)
     },
     ..metric("Rounds", Rounds, |row| {
-        let runs = row.runs.iter().filter(|run| run.result.relies_on_rounds());
+        let runs = row.runs.iter().filter(|run| run.relies_on_rounds());
         let rounds =
-            runs.map(|run| Some((convergence::of_run(run).p50? / run.result.interval_ms).ceil()));
+            runs.map(|run| Some((run.issue_to_all_ms.times.p50? / run.interval_ms).ceil()));
         Spread::of(&rounds.collect::<Vec<_>>())
     })
 };
 pub(in crate::lab) const TIME_TO_ALL: Metric = Metric {
     // Without a prediction from the gossip model, use the latency of the hops through the topology's graph.
-    theory: |row| row.summary.theory_ms.map(|it| it.p50).or(row.totals.measures.hops_p50_ms),
-    ..metric("Time from issue to all", Median(ToAll), |row| row.totals.issue_to_all_ms.p50)
+    theory: |row| row.theory_ms.map(|it| it.p50).or(row.measures.hops_p50_ms),
+    ..metric("Time from issue to all", Median(ToAll), |row| row.issue_to_all_ms.p50)
 };
 pub(in crate::lab) const TIME_TO_ALL_P99: Metric =
-    metric("p99 from issue to all", P99(ToAll), |row| row.totals.issue_to_all_ms.p99);
+    metric("p99 from issue to all", P99(ToAll), |row| row.issue_to_all_ms.p99);
 pub(in crate::lab) const TIME_TO_ALL_MAX: Metric = Metric {
-    theory: |row| row.totals.measures.hops_max_ms,
-    ..metric("Worst write", OtherTime, |row| row.totals.issue_to_all_ms.max.worst())
+    theory: |row| row.measures.hops_max_ms,
+    ..metric("Worst write", OtherTime, |row| row.issue_to_all_ms.max.worst())
 };
 pub(in crate::lab) const STALE_READ_SHARE: Metric = metric("Stale reads", Share, |row| {
-    let runs: Vec<_> = row.runs.iter().map(|run| Some(run.detail.stale_reads?.percent())).collect();
-    Spread { median: row.totals.stale_reads.map(|it| it.percent()), ..Spread::of(&runs) }
+    let runs: Vec<_> = row.runs.iter().map(|run| Some(run.stale_reads?.percent())).collect();
+    Spread { median: row.stale_reads.map(|it| it.percent()), ..Spread::of(&runs) }
 });
 /// The percentage of clients that were served in time: their write and their read, if they make one, each took at most
 /// a second.
@@ -115,9 +114,7 @@ pub(in crate::lab) const AVAILABILITY: Metric = metric("Served in 1 s", Share, |
 });
 /// The percentage of writes that all live nodes had at the end.
 pub(in crate::lab) const CONVERGED_SHARE: Metric = metric("On every node", Share, |row| {
-    pooled(&row.runs, |it| {
-        Some(100.0 * it.result.converged as f64 / it.result.writes.max(1) as f64)
-    })
+    pooled(&row.runs, |it| Some(100.0 * it.converged as f64 / it.writes.max(1) as f64))
 });
 /// The percentage of overwrites in which the older value won: `SET k 2` began after `SET k 1` was acknowledged, and yet
 /// lost to it.
@@ -127,41 +124,31 @@ pub(in crate::lab) const OLDER_WON_SHARE: Metric = metric("Older won", Share, |r
             .filter(|it| it.overwrites > 0)
             .map(|it| 100.0 * it.older_won as f64 / it.overwrites as f64)
     };
-    let runs = row.runs.iter().filter_map(|run| percent(run.detail.inversions));
-    Spread {
-        median: percent(row.totals.inversions),
-        ..Spread::of_numbers(runs.collect::<Vec<_>>())
-    }
+    let runs = row.runs.iter().filter_map(|run| percent(run.inversions));
+    Spread { median: percent(row.inversions), ..Spread::of_numbers(runs.collect::<Vec<_>>()) }
 });
 pub(in crate::lab) const MEMORY: Metric = metric("Memory, fullest node", Bytes, |row| {
-    let bytes =
-        row.runs.iter().map(|it| Some(it.detail.layout.as_ref()?.mean_costs().memory_bytes_max));
+    let bytes = row.runs.iter().map(|it| Some(it.layout.as_ref()?.mean_costs().memory_bytes_max));
     Spread::pooled(bytes.map(|it| (it, 1)))
 });
 /// The most nodes that can fail at once, whichever they are, with every key still served.
 pub(in crate::lab) const FAILURES_SURVIVED: Metric =
     metric("Failures survived", Count("node"), |row| {
-        Spread::of(&[row
-            .totals
-            .layout
-            .as_ref()
-            .and_then(|it| Some(it.failures_survived()? as f64))])
+        Spread::of(&[row.layout.as_ref().and_then(|it| Some(it.failures_survived()? as f64))])
     });
 pub(in crate::lab) const CONFLICTS: Metric = metric("Conflicts", Share, Row::conflict_percent);
 pub(in crate::lab) const MESSAGES_PER_WRITE: Metric =
-    metric("Messages per write", Messages, Row::messages_per_write);
+    metric("Messages per write", Messages, Row::pooled_messages);
 pub(in crate::lab) const MESSAGES_PER_OPERATION: Metric =
     metric("Messages per operation", Messages, |row| {
-        Spread::pooled(row.runs.iter().map(|run| (run.detail.measures.messages_per_operation, 1)))
+        Spread::pooled(row.runs.iter().map(|run| (run.measures.messages_per_operation, 1)))
     });
 pub(in crate::lab) const BYTES_PER_WRITE: Metric =
-    metric("Bytes per write", Bytes, Row::bytes_per_write);
+    metric("Bytes per write", Bytes, Row::pooled_bytes);
 /// With rumor mongering, the percentage of nodes that a write's rumor did not reach.
 pub(in crate::lab) const RUMOR_MISSED_SHARE: Metric = Metric {
-    theory: |row| row.totals.measures.rumor_theory_percent,
-    ..metric("Nodes missed", Share, |row| {
-        pooled(&row.runs, |it| it.detail.measures.rumor_missed_percent)
-    })
+    theory: |row| row.measures.rumor_theory_percent,
+    ..metric("Nodes missed", Share, |row| pooled(&row.runs, |it| it.measures.rumor_missed_percent))
 };
 /// The time to all for the writes whose rumor missed a node, so that anti-entropy rounds had to deliver them.
 pub(in crate::lab) const REPAIR_TIME: Metric =
@@ -191,11 +178,10 @@ impl Metric {
     /// there is no median time. So in a row with unserved operations, a missing time is returned as infinite, which
     /// tables show as "refused" or "not reached".
     pub(in crate::lab) fn value(&self, row: &Row) -> Option<f64> {
-        let has_unserved = !row.totals.complete
-            || row.totals.measures.pairs_available_percent.is_some_and(|it| it < 100.0);
+        let has_unserved =
+            !row.complete || row.measures.pairs_available_percent.is_some_and(|it| it < 100.0);
         // A load without writes measures only the readers' times.
-        let is_measured =
-            row.summary.writes > 0 || matches!(self.quantity, Median(Reader) | P99(Reader));
+        let is_measured = row.writes > 0 || matches!(self.quantity, Median(Reader) | P99(Reader));
         let is_unreached = self.quantity.is_time() && has_unserved && is_measured;
         (self.spread_of)(row).median.or(is_unreached.then_some(f64::INFINITY))
     }
@@ -203,7 +189,7 @@ impl Metric {
     /// Returns the p99 metric, if the median would hide a long tail in any of `rows`.
     pub(in crate::lab) fn tail_percentile_if_notable(&self, rows: &[&Row]) -> Option<Self> {
         let p99_metric = match self.quantity {
-            Median(Writer) => metric("Writer's p99", P99(Writer), |row| row.summary.ack_ms.p99),
+            Median(Writer) => metric("Writer's p99", P99(Writer), |row| row.ack_ms.p99),
             Median(Reader) => {
                 metric("Reader's p99", P99(Reader), |row| row.measure_spread(|it| it.read_p99_ms))
             }

@@ -1,23 +1,23 @@
 //! Computes the distribution curves of a `Row` (the repeated runs of one configuration) for the charts of `compare`.
 //! All runs that have plot data weigh equally. Each point is a time in ms and a percentage.
 
-use crate::lab::results::finished::Run;
 use crate::lab::results::plots::Plots;
-use crate::lab::results::result::Percentiles;
+use crate::lab::results::run::Run;
+use crate::lab::results::statistics::Percentiles;
 use crate::lab::summary::row::Row;
 
 /// Returns the cumulative distribution of the time from issue to acknowledgement.
 pub(in crate::lab) fn acknowledged(row: &Row) -> Vec<(f64, f64)> {
-    or_summary_percentiles(cumulative_curve(row, |it| &it.ack_ms, |_| 1.0), row.summary.ack_ms)
+    or_summary_percentiles(cumulative_curve(row, |it| &it.ack_ms, |_| 1.0), row.ack_ms)
 }
 
 /// Returns the cumulative distribution of the convergence time. Only acknowledged writes have plot data, so the curve
 /// ends at their percentage of all writes.
 pub(in crate::lab) fn converged(row: &Row) -> Vec<(f64, f64)> {
-    let acked_share = |run: &Run| run.result.acked as f64 / run.result.writes.max(1) as f64;
+    let acked_share = |run: &Run| run.acked as f64 / run.writes.max(1) as f64;
     or_summary_percentiles(
         cumulative_curve(row, |it| &it.issue_to_all_ms, acked_share),
-        row.totals.issue_to_all_ms,
+        row.issue_to_all_ms,
     )
 }
 
@@ -47,7 +47,7 @@ pub(in crate::lab) fn stale(row: &Row) -> Vec<(f64, f64)> {
 }
 
 fn plotted_runs(row: &Row) -> impl Iterator<Item = (&Run, &Plots)> {
-    row.runs.iter().filter_map(|run| Some((run, run.detail.plots.as_ref()?)))
+    row.runs.iter().filter_map(|run| Some((run, run.plots.as_ref()?)))
 }
 
 /// Merges the runs' percentiles into one cumulative distribution. `pick` selects a run's percentiles 0 to 100, and

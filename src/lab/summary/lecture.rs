@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::saved::{ReadError, SavedReport, USUAL_VERSION};
+use super::saved::{FORMAT_VERSION, ReadError, SavedReport};
 use crate::lab::run::peak::cores;
 
 /// The `kind` that distinguishes this report from the others of `compare --json`.
@@ -32,7 +32,7 @@ pub(crate) struct Lecture {
 impl Lecture {
     pub(crate) fn new() -> Self {
         Self {
-            format_version: USUAL_VERSION,
+            format_version: FORMAT_VERSION,
             kind: KIND.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cores: cores(),

@@ -55,8 +55,7 @@ impl Parameter {
     /// Returns the parameters with more than one value in `rows`. The cluster size is left out if it just follows the
     /// number of voters.
     pub(in crate::lab) fn varied_in(rows: &[&Row]) -> Vec<Self> {
-        let all_vote =
-            rows.iter().all(|it| it.totals.conditions.voters_wanted == Some(it.summary.nodes));
+        let all_vote = rows.iter().all(|it| it.conditions.voters_wanted == Some(it.nodes));
         let candidates = ALL_PARAMETERS
             .into_iter()
             .filter(|parameter| !(all_vote && *parameter == CLUSTER_SIZE));
@@ -65,7 +64,7 @@ impl Parameter {
 
     /// Returns the row's value as text, or `None` if the row does not depend on this parameter.
     pub(in crate::lab) fn value(self, row: &Row) -> Option<String> {
-        let conditions = &row.totals.conditions;
+        let conditions = &row.conditions;
         match self {
             Self::Mode => Some(row.mode_name()),
             // An external store runs on its own servers and network.
@@ -73,9 +72,9 @@ impl Parameter {
             Self::Voters => conditions.voters_wanted.map(|it| counted(it, "voter")),
             Self::Strategy => (!row.is_strong() && conditions.external_system().is_none())
                 .then(|| row.gossip_method().to_string()),
-            Self::Profile => Some(printable(&row.summary.profile)),
+            Self::Profile => Some(printable(&row.profile)),
             Self::Topology => row.shows_topology.then(|| conditions.topology.to_string()),
-            Self::Clock => row.shows_clock.then(|| row.totals.clock.to_string()),
+            Self::Clock => row.shows_clock.then(|| row.clock.to_string()),
             Self::Layout => row.shape().map(|it| it.to_string()),
             Self::Workload => conditions.workload.map(|it| it.to_string()),
             Self::ReadAt => conditions.read_at.filter(|_| row.is_strong()).map(|it| it.to_string()),
@@ -128,7 +127,7 @@ impl Parameter {
 
 /// Names the scheduled faults, and then the number of random nodes that crash as the load begins.
 fn nodes_down(row: &Row, has_primary: bool) -> String {
-    match (row.faults_label(has_primary), row.totals.conditions.down) {
+    match (row.faults_label(has_primary), row.conditions.down) {
         (faults, 0) if !faults.is_empty() => faults + "down",
         (faults, count) => format!("{faults}{count} down"),
     }

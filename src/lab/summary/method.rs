@@ -5,8 +5,8 @@
 //! gives their number, so these sentences leave it out.
 
 use crate::lab::format::{bytes, listed, number, plain, short};
-use crate::lab::results::extras::Measures;
-use crate::lab::results::finished::Run;
+use crate::lab::results::measures::Measures;
+use crate::lab::results::run::Run;
 use crate::lab::summary::row::{Row, split_by};
 use crate::lab::summary::sweep::Swept;
 use crate::protocol::model::config::Durability;
@@ -14,7 +14,7 @@ use crate::text::{counted, printable};
 
 /// Returns a note on the error of times between machines, if a running cluster (`--attach`) was measured.
 pub(in crate::lab) fn clock_error_note(rows: &[Row]) -> Option<String> {
-    let bound = rows.iter().filter_map(|row| row.totals.clock_error_ms).reduce(f64::max)?;
+    let bound = rows.iter().filter_map(|row| row.clock_error_ms).reduce(f64::max)?;
     Some(format!(
         "The peers share no clock: times between them have an error bound of {} ms.",
         short(bound)
@@ -24,7 +24,7 @@ pub(in crate::lab) fn clock_error_note(rows: &[Row]) -> Option<String> {
 /// Returns the kind of cluster and the size of the sample in few words, as in "Simulated, 3 runs of 200 writes,
 /// durability none."
 pub(in crate::lab) fn sample_sentence(rows: &[Row]) -> Option<String> {
-    let run = &rows.first()?.runs[0].result;
+    let run = &rows.first()?.runs[0];
     let mut sample = counted(rows.iter().map(|row| row.runs.len()).min()?, "run");
     if !rows[0].swept_axes.contains(&Swept::MissedWrites) {
         sample += &format!(" of {}", load_size(rows));
@@ -42,11 +42,11 @@ pub(in crate::lab) fn durability_sentence<'a>(rows: impl IntoIterator<Item = &'a
 fn durabilities<'a>(rows: impl IntoIterator<Item = &'a Row>) -> String {
     let runs = Vec::from_iter(rows.into_iter().flat_map(|row| &row.runs));
     let all = [Durability::Always, Durability::Interval, Durability::None].into_iter();
-    let known = all.filter(|it| runs.iter().any(|run| run.detail.durability.contains(it)));
+    let known = all.filter(|it| runs.iter().any(|run| run.durability.contains(it)));
     let known = listed(known.map(|it| it.to_string()), "and");
     if known.is_empty() {
         "unknown".to_owned()
-    } else if runs.iter().any(|run| run.detail.conditions.external_system().is_some()) {
+    } else if runs.iter().any(|run| run.conditions.external_system().is_some()) {
         format!("{known} for Quorumor")
     } else {
         known
@@ -62,28 +62,24 @@ pub(in crate::lab) fn set_up_sentence(rows: &[&Row]) -> String {
         if low == high { low } else { format!("{low} to {high}") }
     };
     let Some(run) = rows.first().map(|it| &it.runs[0]) else { return String::new() };
-    let (nodes, rate, keys) = (
-        value_range(|it| it.result.nodes as f64),
-        value_range(|it| it.result.rate),
-        counted(run.result.keys, "key"),
-    );
-    let (size, conditions) = (bytes(run.result.value_bytes as f64), &run.detail.conditions);
+    let (nodes, rate, keys) =
+        (value_range(|it| it.nodes as f64), value_range(|it| it.rate), counted(run.keys, "key"));
+    let (size, conditions) = (bytes(run.value_bytes as f64), &run.conditions);
     let load = match conditions.workload {
         _ if conditions.joiner.is_some() => {
             format!("hold {keys} of {size}, and one node misses further writes")
         }
         Some(_) => format!("hold {keys} of {size}, and get {rate} requests a second"),
-        None if run.result.rate < 1.0 => {
-            format!("get a write of {size} every {} s", value_range(|it| it.result.rate.recip()))
+        None if run.rate < 1.0 => {
+            format!("get a write of {size} every {} s", value_range(|it| it.rate.recip()))
         }
         None => format!("get {rate} writes of {size} a second, to {keys}"),
     };
-    let networks =
-        split_by(rows.iter().filter_map(|it| it.runs[0].detail.network.as_deref()), |it| {
-            printable(it.trim_end_matches('.'))
-        });
+    let networks = split_by(rows.iter().filter_map(|it| it.runs[0].network.as_deref()), |it| {
+        printable(it.trim_end_matches('.'))
+    });
     let links = Vec::from_iter(networks.into_iter().map(|(description, _)| description)).join("; ");
-    let kind = if run.result.simulated { "simulated nodes" } else { "nodes on emulated links" };
+    let kind = if run.simulated { "simulated nodes" } else { "nodes on emulated links" };
     if run.is_attached() {
         format!("Set-up: {nodes} running peers on their own network {load}.")
     } else if links.is_empty() {
@@ -97,9 +93,9 @@ pub(in crate::lab) fn set_up_sentence(rows: &[&Row]) -> String {
 /// between rows are left out.
 pub(in crate::lab) fn description(rows: &[Row]) -> Option<String> {
     let row = rows.first()?;
-    let run = &row.runs[0].result;
-    let cluster = match (run.simulated, row.totals.clock_error_ms) {
-        _ if row.totals.conditions.store.is_some() => "Measured from outside",
+    let run = &row.runs[0];
+    let cluster = match (run.simulated, row.clock_error_ms) {
+        _ if row.conditions.store.is_some() => "Measured from outside",
         (true, _) => "Simulated in virtual time, where processing takes no time",
         (false, Some(_)) => "Measured on a running cluster",
         (false, None) => "Measured on real nodes in one process, over QUIC on emulated links",
@@ -112,12 +108,12 @@ pub(in crate::lab) fn description(rows: &[Row]) -> Option<String> {
         }
         (_, runs) => format!("Medians, with pooled shares and p99 to all, of {runs} runs"),
     };
-    let is_external_store = row.totals.conditions.store.is_some();
+    let is_external_store = row.conditions.store.is_some();
     let is_fixed = |axis| !row.swept_axes.contains(&axis);
     let text_if = |applies: bool, text: String| if applies { text } else { String::new() };
     let load_phrase = load_size(rows);
     let keys = if is_fixed(Swept::MissedWrites) && !is_external_store {
-        counted(rows.iter().map(|it| it.runs[0].result.keys).max()?, "key")
+        counted(rows.iter().map(|it| it.runs[0].keys).max()?, "key")
     } else {
         "distinct keys".to_owned()
     };
@@ -139,7 +135,7 @@ pub(in crate::lab) fn description(rows: &[Row]) -> Option<String> {
 
 /// Returns a note on the flags that determine the figures of rows without eager push, if there are such rows.
 pub(in crate::lab) fn batching_note(rows: &[Row]) -> &'static str {
-    if !rows.iter().any(|it| it.runs[0].result.relies_on_rounds()) {
+    if !rows.iter().any(|it| it.runs[0].relies_on_rounds()) {
         return "";
     }
     " Rounds batch writes, so their messages per write fall as --rate and --writes rise. Their times follow \
@@ -148,19 +144,17 @@ pub(in crate::lab) fn batching_note(rows: &[Row]) -> &'static str {
 
 /// Returns the size of one run's load, as in "200 writes".
 fn load_size(rows: &[Row]) -> String {
-    let noun = rows[0].totals.conditions.workload.map_or("write", |_| "operation");
+    let noun = rows[0].conditions.workload.map_or("write", |_| "operation");
     counted(rows[0].runs[0].operation_count(), noun)
 }
 
 /// Returns a note on how the user's programs (`--program`) were measured, if there are any.
 fn programs_note(rows: &[Row]) -> Option<String> {
     let programs =
-        split_by(rows.iter().filter(|it| it.totals.conditions.program.is_some()), |it| {
-            it.mode_name()
-        });
+        split_by(rows.iter().filter(|it| it.conditions.program.is_some()), |it| it.mode_name());
     let resolution = |(name, rows): &(String, Vec<&Row>)| {
         let worst = |of: fn(&Measures) -> Option<f64>| {
-            number(rows.iter().filter_map(|it| of(&it.totals.measures)).reduce(f64::max))
+            number(rows.iter().filter_map(|it| of(&it.measures)).reduce(f64::max))
         };
         format!(
             "p50 {} ms and p99 {} ms for {name}",

@@ -1,13 +1,14 @@
 //! Groups the runs of `compare` into rows, one per configuration, and evaluates them: metrics, caveats, `--fail-if`
 //! thresholds and ratios to a baseline.
 
-pub mod baseline;
+pub(crate) mod baseline;
 mod comparability;
 pub(super) mod criteria;
 pub(super) mod distributions;
 pub(crate) mod lecture;
 pub(super) mod lists;
 pub(super) mod method;
+mod older;
 pub(super) mod panel;
 pub(crate) mod peak;
 pub(super) mod ranking;
@@ -15,5 +16,5 @@ pub(crate) mod ratios;
 pub(crate) mod row;
 pub(crate) mod saved;
 pub(super) mod sweep;
-pub mod threshold;
+pub(crate) mod threshold;
 pub(super) mod warnings;

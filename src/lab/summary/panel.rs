@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use crate::lab::format::bytes;
 use crate::lab::results::availability::Availability;
 use crate::lab::results::footprint::Footprint;
-use crate::lab::results::result::{Percentiles, Verdict};
+use crate::lab::results::statistics::Percentiles;
+use crate::lab::results::verdict::Verdict;
 use crate::lab::summary::criteria::{
     FAILURES_SURVIVED, MESSAGES_PER_OPERATION, MESSAGES_PER_WRITE, format_median,
 };
@@ -35,7 +36,7 @@ impl<'a> Panel<'a> {
     /// Returns one panel for each set of rows that compare layouts and agree in everything else, such as the profile,
     /// cluster size and mode.
     pub(in crate::lab) fn all(rows: &'a [Row]) -> Vec<Self> {
-        let columns = rows.iter().filter_map(|row| Some((row, row.totals.layout.as_ref()?)));
+        let columns = rows.iter().filter_map(|row| Some((row, row.layout.as_ref()?)));
         let groups = split_by(columns, |(row, _)| {
             format!("{}: {}", row.profile_and_size(), row.label_without_layout(None))
         });
@@ -53,7 +54,7 @@ impl<'a> Panel<'a> {
             |it: Percentiles| format!("{} / {}", format_median(it.p50), format_median(it.p99));
         let sub_item = |line| Line { is_part: true, ..line };
         let (first_row, _) = self.columns[0];
-        let has_reads = first_row.totals.conditions.reports_read_metrics();
+        let has_reads = first_row.conditions.reports_read_metrics();
         let messages = if has_reads { MESSAGES_PER_OPERATION } else { MESSAGES_PER_WRITE };
         let mut lines = vec![
             self.line("Shards × copies", |_, footprint| {
@@ -79,8 +80,8 @@ impl<'a> Panel<'a> {
             sub_item(self.line("rounds", |_, footprint| {
                 format!("{:.2}", footprint.mean_costs().rounds_per_write)
             })),
-            self.line("Writer waits, p50 / p99 (ms)", |row, _| times(row.summary.ack_ms)),
-            self.line("On all copies, p50 / p99 (ms)", |row, _| times(row.totals.issue_to_all_ms)),
+            self.line("Writer waits, p50 / p99 (ms)", |row, _| times(row.ack_ms)),
+            self.line("On all copies, p50 / p99 (ms)", |row, _| times(row.issue_to_all_ms)),
             self.line("Acknowledged within 1 s (%)", |row, _| row.served_cell()),
             self.line("Stale reads (%)", |row, _| row.stale_reads_cell()),
         ];
@@ -94,7 +95,7 @@ impl<'a> Panel<'a> {
         lines.push(self.line("Keys available, mean / worst (%)", |_, _| String::new()));
         let cell =
             |it: &Availability| format!("{} / {}", percent(it.mean_percent), worst_percent(it));
-        for failures in (1..first_row.summary.nodes).take(FAILURES_SHOWN_MAX) {
+        for failures in (1..first_row.nodes).take(FAILURES_SHOWN_MAX) {
             let label = format!("{} down", counted(failures, "node"));
             lines.push(sub_item(self.line(&label, |_, footprint| {
                 footprint.availability.get(failures - 1).map_or("-".to_owned(), cell)
@@ -107,7 +108,7 @@ impl<'a> Panel<'a> {
     pub(in crate::lab) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (row, Footprint { shape, .. }) in &self.columns {
-            let runs = row.runs.iter().filter_map(|run| run.detail.layout.as_ref());
+            let runs = row.runs.iter().filter_map(|run| run.layout.as_ref());
             let shards = runs.flat_map(|run| &run.placement).filter(|it| it.verdict != Verdict::Ok);
             let failed: BTreeSet<_> = shards.map(|it| (it.verdict, it.shard)).collect();
             for (verdict, shards) in split_by(failed, |(verdict, _)| verdict.word().to_owned()) {

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::saved::{PLAIN_CLIENTS_VERSION, USUAL_VERSION};
+use super::saved::FORMAT_VERSION;
 use super::warnings::SATURATED;
 use crate::lab::plan::peak::{DURABILITY, Setup};
 use crate::lab::results::network::median;
@@ -11,7 +11,6 @@ use crate::lab::results::peak::Run;
 use crate::lab::results::statistics::Spread;
 use crate::lab::run::peak::cores;
 use crate::protocol::model::config::Durability;
-use crate::protocol::transfer::VALUE_BYTES_MIN;
 use crate::text::counted;
 
 /// The `kind` that distinguishes this report from the others of `compare --json`.
@@ -20,9 +19,6 @@ pub(super) const KIND: &str = "peak";
 /// The highest share of the cores that other processes may take without a warning. The total CPU use would say nothing,
 /// because a peak load fills the cores by itself.
 const OTHERS_PERCENT_MAX: f64 = 20.0;
-
-const REPEATED_VALUES_NOTE: &str = "Note: before 0.9.0, the load repeated its large values, and some travelled only once, so \
-    these rates may be too high. Measure them again.";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
@@ -34,7 +30,7 @@ pub(crate) struct Report {
     /// The name of the experiment that was asked for, such as `scale-out`.
     pub(in crate::lab) question: Option<String>,
     pub(in crate::lab) cores: usize,
-    /// Reports before 0.12.0 lack this field, and had the same value.
+    /// The same in every report, so a file may lack it.
     #[serde(default = "durability")]
     durability: [Durability; 1],
     pub(crate) notes: Vec<String>,
@@ -63,7 +59,7 @@ fn durability() -> [Durability; 1] {
 impl Report {
     pub(crate) fn new(command: String, question: Option<String>) -> Self {
         Self {
-            format_version: USUAL_VERSION,
+            format_version: FORMAT_VERSION,
             kind: KIND.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             command,
@@ -74,13 +70,6 @@ impl Report {
             error: None,
             runs: Vec::new(),
         }
-    }
-
-    pub(crate) fn add(&mut self, run: Run) {
-        if run.setup.plain_clients {
-            self.format_version = PLAIN_CLIENTS_VERSION;
-        }
-        self.runs.push(run);
     }
 
     /// Returns the share of the cores that other processes took, if it was too high in some row's median run. The rates
@@ -101,23 +90,13 @@ impl Report {
         self.runs.iter().all(Run::has_converged)
     }
 
-    /// The stored notes, and warnings about a busy machine and repeated values.
+    /// The stored notes, and a warning about a busy machine.
     pub(in crate::lab) fn all_notes(&self) -> Vec<String> {
         let busy = self.saturated_percent().map(|others| format!(
             "Note: {SATURATED}: other processes took up to {others} % of the cores, so rates and projections are \
              unreliable. Repeat on an idle machine."
         ));
-        let repeated = self.has_repeated_values().then(|| REPEATED_VALUES_NOTE.to_owned());
-        self.notes.iter().cloned().chain(busy).chain(repeated).collect()
-    }
-
-    /// Whether the rates may be too high because the load repeated large values, as it did in 0.7.0 and 0.8.0. Nodes
-    /// transfer a repeated large value only once. The report has no field for the values' size, so this reads it from
-    /// the command line.
-    fn has_repeated_values(&self) -> bool {
-        let size = self.command.split(' ').skip_while(|it| *it != "--values").nth(1);
-        matches!(self.version.as_str(), "0.7.0" | "0.8.0")
-            && size.and_then(|it| it.parse().ok()).is_some_and(|it: usize| it >= VALUE_BYTES_MIN)
+        self.notes.iter().cloned().chain(busy).collect()
     }
 
     /// Explains the measured and the projected rates.

@@ -44,7 +44,7 @@ pub(in crate::lab) fn format_both(metric: Metric, one: &Row, word: &str, other: 
 /// row has operations that did not complete.
 pub(in crate::lab) fn ratio(metric: Metric, one: &Row, other: &Row) -> Option<f64> {
     let ratio = metric.value(one)? / metric.value(other)?;
-    (ratio.is_normal() && one.totals.complete && other.totals.complete).then_some(ratio)
+    (ratio.is_normal() && one.complete && other.complete).then_some(ratio)
 }
 
 /// Returns the lowest and the highest value of the row's runs. A value that was not reached is infinite.

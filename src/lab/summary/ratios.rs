@@ -1,68 +1,63 @@
 //! Computes how the rows of one `compare` report differ from those of another: for `--baseline`, and for `quorumor
 //! report` with two files, which calls them A and B.
 //!
-//! A row is the repeated runs of one configuration. Reports time a write's arrival at a node either *by dot* (the
-//! node's version vector contains it) or, before format version 7, *by stamp* (the node has its stamp or a higher one
-//! for the key). Newer reports store both, so that they can be compared with older ones.
+//! A row is the repeated runs of one configuration. A ratio is the median over the current runs divided by the earlier
+//! one: 2.00 is twice as much. Timings from two invocations on a busy machine differ by 15 to 25 % without any cause. So
+//! a ratio is called *clear* only if both sides have at least [`RUNS_CLEAR`] runs, and their ranges do not overlap.
 
 use std::collections::BTreeSet;
 
 use crate::lab::plan::point::Conditions;
-use crate::lab::summary::baseline::Change;
+use crate::lab::results::statistics::{Spread, ratio};
+use crate::lab::summary::baseline::SAMPLES_MIN;
 use crate::lab::summary::criteria::{
     BYTES_PER_WRITE, CATCH_UP_BYTES, CATCH_UP_TIME, Metric, TIME_TO_ALL, TIME_TO_ALL_P99,
     WRITE_LATENCY,
 };
 use crate::lab::summary::row::Row;
+use crate::lab::summary::{comparability, older};
 use crate::lab::table;
 
-/// The note for a pair of reports of which only one times arrivals by dot.
-const BY_STAMP_NOTE: &str = "The ratios use the definition of reports before version 7 on both sides: a \
-    write counts as present wherever its key has a higher stamp. Save a new report to compare the corrected times.";
+/// The fewest runs on each side for a difference to be clear. By chance alone, the ranges are disjoint one time in
+/// three with two runs each, and one time in ten with three.
+pub(crate) const RUNS_CLEAR: usize = 3;
 
-/// Two rows of one configuration, whose times have the same definition.
-#[derive(Debug, Clone)]
-pub(in crate::lab) struct Pair {
-    pub(in crate::lab) now: Row,
-    pub(in crate::lab) before: Row,
-    /// Whether one row uses its stamp-based times, to match the other's definition.
-    is_by_stamp: bool,
+/// The current and the earlier row of one configuration.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::lab) struct Pair<'a> {
+    pub(in crate::lab) now: &'a Row,
+    pub(in crate::lab) before: &'a Row,
 }
 
-impl Pair {
-    /// Pairs two rows. If their definitions of arrival differ, the row that has both kinds of times uses those by
-    /// stamp.
-    pub(in crate::lab) fn new(now: &Row, before: &Row) -> Self {
-        let definitions_differ = now.runs[0].detail.reached_by != before.runs[0].detail.reached_by;
-        let [now_by_stamp, before_by_stamp] =
-            [now, before].map(|it| definitions_differ.then(|| it.with_times_by_stamp()).flatten());
-        Self {
-            is_by_stamp: now_by_stamp.is_some() || before_by_stamp.is_some(),
-            now: now_by_stamp.unwrap_or_else(|| now.clone()),
-            before: before_by_stamp.unwrap_or_else(|| before.clone()),
-        }
-    }
-
+impl Pair<'_> {
     /// Returns the caveats on this pair's ratios.
-    pub(in crate::lab) fn notes(&self) -> impl Iterator<Item = String> {
-        let mismatches = super::comparability::differences(&self.now.runs[0], &self.before.runs[0]);
-        mismatches.into_iter().chain(self.is_by_stamp.then(|| BY_STAMP_NOTE.to_owned()))
+    pub(in crate::lab) fn notes(self) -> Vec<String> {
+        comparability::differences(&self.now.runs[0], &self.before.runs[0])
     }
 
-    /// Formats the ratio of one metric. An incomplete row would look faster and cheaper, so it has no ratio.
-    pub(in crate::lab) fn cell(&self, metric: &Metric) -> String {
-        if self.is_complete() {
-            format_change(Change::between(
-                (metric.spread_of)(&self.now),
-                (metric.spread_of)(&self.before),
-            ))
-        } else {
-            "-".to_owned()
+    /// Formats the ratio of one figure, with a `!` if the difference is clear. An incomplete row would look faster and
+    /// cheaper, so it has no ratio.
+    pub(in crate::lab) fn cell(self, figure: fn(&Row) -> Spread) -> String {
+        let (now, before) = (figure(self.now), figure(self.before));
+        // `None` means that the run never got there, as when it did not converge. That counts as above every number.
+        let is_below = |low: Spread, high: Spread| {
+            low.max.is_some_and(|low| high.min.is_none_or(|high| low < high))
+        };
+        let is_clear =
+            now.n.min(before.n) >= RUNS_CLEAR && (is_below(now, before) || is_below(before, now));
+        match ratio(now.median, before.median).filter(|_| self.is_complete()) {
+            Some(ratio) => format!("{ratio:.2}{}", if is_clear { "!" } else { "" }),
+            None => "-".to_owned(),
         }
     }
 
-    pub(in crate::lab) fn is_complete(&self) -> bool {
-        self.now.totals.complete && self.before.totals.complete
+    pub(in crate::lab) fn is_complete(self) -> bool {
+        self.now.complete && self.before.complete
+    }
+
+    /// Whether there are enough samples on both sides to say anything about p99.
+    pub(in crate::lab) fn has_enough_samples(self) -> bool {
+        self.now.samples.min(self.before.samples) >= SAMPLES_MIN
     }
 }
 
@@ -77,7 +72,7 @@ pub(crate) struct Ratios {
 impl Ratios {
     pub(crate) fn new(a: &[Row], b: &[Row]) -> Self {
         // A run with a `joiner` measures how an absent node catches up.
-        let columns: &[Metric] = if b.iter().any(|row| row.totals.conditions.joiner.is_some()) {
+        let columns: &[Metric] = if b.iter().any(|row| row.conditions.joiner.is_some()) {
             &[CATCH_UP_TIME, CATCH_UP_BYTES]
         } else {
             &[WRITE_LATENCY, TIME_TO_ALL, TIME_TO_ALL_P99, BYTES_PER_WRITE]
@@ -87,26 +82,25 @@ impl Ratios {
             a.first().into_iter().chain(b.first()).flat_map(|row| &row.swept_axes).collect();
         // If each file has exactly one program, treat them as two versions of it, whatever their commands.
         let program_count = |rows: &[Row]| {
-            BTreeSet::from_iter(rows.iter().flat_map(|it| &it.totals.conditions.program)).len()
+            BTreeSet::from_iter(rows.iter().flat_map(|it| &it.conditions.program)).len()
         };
         let is_same_program = (program_count(a), program_count(b)) == (1, 1);
         let match_key = |row: &Row, mut conditions: Conditions| {
             if is_same_program && let Some(command) = &mut conditions.program {
                 command.clear();
             }
-            (row.totals.clock, row.shape(), conditions)
+            (row.clock, row.shape(), conditions)
         };
         let is_match = |one: &Row, other: &Row, normalize: fn(&Conditions) -> Conditions| {
-            one.summary.name() == other.summary.name()
-                && match_key(one, normalize(&one.totals.conditions))
-                    == match_key(other, normalize(&other.totals.conditions))
+            one.base_name() == other.base_name()
+                && match_key(one, normalize(&one.conditions))
+                    == match_key(other, normalize(&other.conditions))
                 && axes.iter().all(|axis| one.swept_value(**axis) == other.swept_value(**axis))
         };
         let mut notes = BTreeSet::new();
         let line = |row: &Row| {
-            // Prefer an exact match, and else allow the notation in which release 0.4.0 wrote faults.
             let find = |normalize| a.iter().find(|it| is_match(it, row, normalize));
-            let earlier = find(Conditions::clone).or_else(|| find(Conditions::as_stored_by_0_4))?;
+            let earlier = find(Conditions::clone).or_else(|| find(older::ambiguous_form))?;
             let name = format!(
                 "{}: {}{}",
                 row.profile_and_size(),
@@ -114,9 +108,14 @@ impl Ratios {
                 // The suffix is empty for a complete row, so `max` marks the name if either row is incomplete.
                 row.incomplete_suffix().max(earlier.incomplete_suffix())
             );
-            let pair = Pair::new(row, earlier);
+            let pair = Pair { now: row, before: earlier };
             notes.extend(pair.notes());
-            Some([name].into_iter().chain(columns.iter().map(|it| pair.cell(it))).collect())
+            Some(
+                [name]
+                    .into_iter()
+                    .chain(columns.iter().map(|it| pair.cell(it.spread_of)))
+                    .collect(),
+            )
         };
         let lines = b.iter().filter_map(line).collect();
         Self { columns, lines, notes }
@@ -147,8 +146,38 @@ impl Ratios {
     }
 }
 
-/// Formats a ratio. A `!` marks a clear difference, where the ranges of enough runs do not overlap.
-pub(in crate::lab) fn format_change(change: Change) -> String {
-    let sign = if change.clear { "!" } else { "" };
-    change.ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}{sign}"))
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::results::run::Run;
+    use crate::lab::results::run::tests::sample_run;
+
+    /// The ratio of the medians. Each run takes 100 ms times its factor.
+    fn ratio_of(now: &[u64], before: &[u64]) -> String {
+        let [now, before] = [now, before].map(|factors| {
+            let runs = factors.iter().enumerate().map(|(run, factor)| sample_run(run, *factor));
+            Row::group(&Vec::from_iter(runs)).remove(0)
+        });
+        Pair { now: &now, before: &before }.cell(|row| row.converge_ms.p50)
+    }
+
+    #[test]
+    fn a_difference_is_clear_if_the_ranges_do_not_overlap() {
+        assert_eq!(ratio_of(&[6, 4, 5], &[1, 2, 3]), "2.50!");
+        assert_eq!(ratio_of(&[3, 5, 6], &[1, 2, 3]), "2.50");
+    }
+
+    #[test]
+    fn single_runs_are_never_clearly_different() {
+        assert_eq!(ratio_of(&[3], &[1]), "3.00");
+    }
+
+    #[test]
+    fn a_verdict_takes_one_hundred_samples() {
+        let before = &Row::group(&[sample_run(0, 1)])[0];
+        for (acked, is_enough) in [(99, false), (100, true)] {
+            let now = &Row::group(&[Run { acked, ..sample_run(0, 1) }])[0];
+            assert_eq!(Pair { now, before }.has_enough_samples(), is_enough);
+        }
+    }
 }

@@ -1,28 +1,23 @@
-//! Loads the files that `compare --json` writes, of any format version, for `quorumor report`. A comparison that has
-//! just finished is converted to the same types, so both give the same HTML page.
+//! Loads the files that `compare --json` writes, for `quorumor report` and `--baseline`. `older` upgrades those of
+//! earlier releases. A comparison that has just finished is converted to the same types, so both give the same HTML page.
 
 use std::io;
 use std::path::Path;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::lecture::{self, Lecture};
-use super::{comparability, peak};
-use crate::lab::results::finished::Measurements;
+use super::{older, peak};
 use crate::lab::results::note::{Note, NoteKind};
-use crate::lab::summary::baseline::FILE_BYTES_MAX;
+use crate::lab::results::run::Run;
 use crate::lab::summary::row::Row;
 use crate::text;
 
-/// The latest version of the JSON and CSV formats. Reports without one have version 1.
-const FORMAT_VERSION: u32 = PLAIN_CLIENTS_VERSION;
+/// The version of the JSON and CSV formats. Reports without one have version 1.
+pub(in crate::lab) const FORMAT_VERSION: u32 = 9;
 
-/// The version of a `--peak` report that has runs with plain clients. Earlier releases would take those for repetitions
-/// of the other runs.
-pub(super) const PLAIN_CLIENTS_VERSION: u32 = 9;
-
-/// The highest version that any other report needs.
-pub(in crate::lab) const USUAL_VERSION: u32 = 8;
+/// The largest file that is read: a run takes about 2 kB, or up to 40 kB with plot data.
+const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// What `compare --json` writes.
 pub(crate) enum File {
@@ -65,6 +60,8 @@ pub(crate) enum ReadError {
     Newer(u32),
     #[error("it has no runs: repeat `quorumor compare --json`")]
     Empty,
+    #[error("it is from --peak or lecture")]
+    NoFixedRate,
 }
 
 /// The fields that are parsed first, so that a newer format is reported as such.
@@ -74,19 +71,33 @@ struct Header {
     format_version: u32,
     /// `lecture`, `peak`, or empty for a comparison at a fixed rate.
     kind: String,
-    /// The version of the program that wrote the file.
-    version: String,
-    /// The `--fail-if` conditions that were met.
-    crossed: Vec<Failure>,
-    /// The kind of each of the `notes`. Reports before 0.11.0 have none.
-    note_kinds: Vec<NoteKind>,
 }
 
-/// A `--fail-if` condition, and the configuration that met it.
+/// What is read from the report of a comparison at a fixed rate. Its rows are computed again from its runs.
 #[derive(Deserialize)]
-struct Failure {
-    condition: String,
-    configuration: String,
+pub(super) struct StoredComparison {
+    pub(super) runs: Vec<Run>,
+    #[serde(default)]
+    pub(super) notes: Vec<Note>,
+    /// The kind of each of the `notes`.
+    #[serde(default)]
+    pub(super) note_kinds: Vec<NoteKind>,
+    #[serde(default)]
+    crossed: Vec<Crossed>,
+    command: Option<String>,
+    question: Option<String>,
+    /// The version of the program that wrote the file.
+    #[serde(default)]
+    version: String,
+}
+
+/// A `--fail-if` condition that was true, and so made the comparison fail.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::lab) struct Crossed {
+    /// The condition, as it was written.
+    pub(in crate::lab) condition: String,
+    /// The name of the row that met it.
+    pub(in crate::lab) configuration: String,
 }
 
 impl File {
@@ -103,20 +114,20 @@ impl File {
 
 impl SavedReport {
     pub(super) fn parse(json: &str) -> Result<Self, ReadError> {
-        let Header { kind, version, crossed, note_kinds, .. } = Header::parse(json)?;
-        if kind == peak::KIND {
-            let report: peak::Report = serde_json::from_str(json)?;
+        if Header::parse(json)?.kind == peak::KIND {
+            let mut report: peak::Report = serde_json::from_str(json)?;
+            older::upgrade_peak(&mut report);
             return (!report.runs.is_empty()).then_some(Self::Peak(report)).ok_or(ReadError::Empty);
         }
-        let Measurements { runs, mut notes, command, question, .. } = serde_json::from_str(json)?;
+        let mut stored: StoredComparison = serde_json::from_str(json)?;
+        older::upgrade(&mut stored);
+        let StoredComparison { runs, mut notes, note_kinds, crossed, command, question, version } =
+            stored;
         if runs.is_empty() {
             return Err(ReadError::Empty);
         }
-        for (index, note) in notes.iter_mut().enumerate() {
-            note.kind = note_kinds.get(index).copied().unwrap_or_else(|| older_kind(&note.text));
-        }
-        notes.extend(crossed.iter().map(|it| failure_note(&it.condition, &it.configuration)));
-        notes.extend(comparability::repeated_values(&runs).map(|it| NoteKind::Warning.note(it)));
+        notes.iter_mut().zip(note_kinds).for_each(|(note, kind)| note.kind = kind);
+        notes.extend(crossed.iter().map(Crossed::note));
         let command = command.unwrap_or_else(|| "(not recorded)".to_owned());
         let (name, rows) = (String::new(), Row::group(&runs));
         Ok(Self::FixedRate(Comparison { name, question, rows, notes, command, version }))
@@ -133,30 +144,9 @@ impl Header {
     }
 }
 
-/// Tells the kind of a note from before 0.11.0 by its wording.
-fn older_kind(text: &str) -> NoteKind {
-    let kinds = [
-        ("The cluster is partitioned", NoteKind::Background),
-        ("The switch to strong mode leaves out", NoteKind::Background),
-        ("Maelstrom divides", NoteKind::Background),
-        ("A disk sync took", NoteKind::Background),
-        ("Its writes and reads are left out", NoteKind::Background),
-        ("is incomplete", NoteKind::Failure),
-        ("Stopped early", NoteKind::Failure),
-        ("Failed", NoteKind::Failure),
-    ];
-    kinds.iter().find(|(words, _)| text.contains(words)).map_or(NoteKind::Warning, |it| it.1)
-}
-
-/// Fails if the JSON has a newer format than this program knows. Other errors are left to the caller's own parsing.
-pub(super) fn check_version(json: &str) -> Result<(), serde_json::Error> {
-    match Header::parse(json) {
-        Err(newer @ ReadError::Newer(_)) => Err(serde::de::Error::custom(newer)),
-        _ => Ok(()),
+impl Crossed {
+    pub(in crate::lab) fn note(&self) -> Note {
+        NoteKind::Failure
+            .note(format!("Failed --fail-if {}: {}.", self.condition, self.configuration))
     }
-}
-
-/// Returns the note for a `--fail-if` condition that was met.
-pub(in crate::lab) fn failure_note(condition: &str, configuration: &str) -> Note {
-    NoteKind::Failure.note(format!("Failed --fail-if {condition}: {configuration}."))
 }

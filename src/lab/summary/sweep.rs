@@ -3,7 +3,7 @@
 
 use crate::lab::format::plain;
 use crate::lab::plan::config::Consistency;
-use crate::lab::results::finished::Run;
+use crate::lab::results::run::Run;
 
 /// A numeric parameter that a comparison can sweep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,8 +38,7 @@ impl Swept {
         let needs_label = |axis: &Self| {
             // Classic (synchronous) rounds have another default fan-out, so compare only runs of the same kind.
             let varies_among = |is_classic| {
-                let same_kind =
-                    runs.iter().filter(|run| run.detail.conditions.classic == is_classic);
+                let same_kind = runs.iter().filter(|run| run.conditions.classic == is_classic);
                 let mut values = same_kind.filter_map(|run| axis.value(run));
                 values.next().is_some_and(|first| values.any(|it| it != first))
             };
@@ -58,18 +57,17 @@ impl Swept {
 
     /// Returns the run's value, or `None` if the run does not depend on this axis.
     pub(in crate::lab) fn value(self, run: &Run) -> Option<f64> {
-        let (result, conditions) = (&run.result, &run.detail.conditions);
-        let uses_gossip =
-            result.consistency == Consistency::Eventual && conditions.program.is_none();
-        let uses_fanout = uses_gossip && conditions.has_fanout(result.eager);
+        let conditions = &run.conditions;
+        let uses_gossip = run.consistency == Consistency::Eventual && conditions.program.is_none();
+        let uses_fanout = uses_gossip && conditions.has_fanout(run.eager);
         match self {
-            Self::MissedWrites => conditions.joiner.map(|_| result.writes as f64),
-            Self::Fanout => uses_fanout.then_some(result.fanout as f64),
-            Self::Interval => uses_gossip.then_some(result.interval_ms),
+            Self::MissedWrites => conditions.joiner.map(|_| run.writes as f64),
+            Self::Fanout => uses_fanout.then_some(run.fanout as f64),
+            Self::Interval => uses_gossip.then_some(run.interval_ms),
             Self::Loss => conditions.loss_percent,
             Self::Down => Some(conditions.down as f64),
-            Self::Rate => Some(result.rate),
-            Self::Nodes => Some(result.nodes as f64),
+            Self::Rate => Some(run.rate),
+            Self::Nodes => Some(run.nodes as f64),
         }
     }
 

@@ -23,15 +23,14 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::lab::results::result::Summarised;
-use crate::lab::results::statistics::{Spread, ratio};
+use crate::lab::results::statistics::{Percentiles, Spread, ratio};
 use crate::lab::summary::row::Row;
 
 /// A condition under which a comparison fails.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Threshold {
+pub(crate) struct Threshold {
     /// The metric that is checked.
-    pub metric: Metric,
+    pub(crate) metric: Metric,
     operator: Operator,
     bound: Bound,
     /// The condition as the user wrote it, for messages.
@@ -40,7 +39,7 @@ pub struct Threshold {
 
 /// A metric that a condition can check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Metric {
+pub(crate) enum Metric {
     /// A percentile of the time from acknowledgement to arrival at all nodes.
     Converge(Percentile),
     /// A percentile of the time from issue to acknowledgement.
@@ -65,7 +64,7 @@ pub enum Metric {
 
 /// The percentile of a time that a condition checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Percentile {
+pub(crate) enum Percentile {
     /// The median.
     P50,
     /// The 90th percentile.
@@ -96,7 +95,7 @@ enum Bound {
 
 /// The result of checking a condition for one configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Finding {
+pub(crate) enum Finding {
     /// The condition is false, so the configuration passes.
     Kept,
     /// The condition is true, so the comparison fails.
@@ -107,7 +106,7 @@ pub enum Finding {
 
 /// Why a condition cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ThresholdError {
+pub(crate) enum ThresholdError {
     /// The condition has no operator.
     #[error(
         "{0:?} has no operator: expected a condition such as p99>500ms, with >, >=, <, <= or =="
@@ -136,21 +135,13 @@ pub enum ThresholdError {
 }
 
 impl Threshold {
-    /// Reads conditions separated by commas.
-    ///
-    /// # Errors
-    /// When one of them is not a condition; the error quotes the part that is wrong.
-    pub fn parse_all(text: &str) -> Result<Vec<Self>, ThresholdError> {
-        text.split(',').map(|part| part.trim().parse()).collect()
-    }
-
     /// Whether the bound is a multiple of the baseline's value.
-    pub fn needs_baseline(&self) -> bool {
+    pub(crate) fn needs_baseline(&self) -> bool {
         matches!(self.bound, Bound::TimesBaseline(_))
     }
 
     /// Checks the condition for the `current` results, given the baseline's results for the same configuration.
-    pub fn check(&self, current: &Summarised, baseline: Option<&Summarised>) -> Finding {
+    pub(crate) fn check(&self, current: &Row, baseline: Option<&Row>) -> Finding {
         let value = self.metric.of(current);
         // A missing time was not reached and counts as infinite, but any other missing value is unknown.
         let is_unmeasured = value.is_none() && !self.metric.is_time();
@@ -181,11 +172,11 @@ impl Threshold {
         &self,
         rows: &'a [Row],
     ) -> impl Iterator<Item = (usize, &'a Row)> {
-        let is_program = |row: &Row| row.totals.conditions.program.is_some();
+        let is_program = |row: &Row| row.conditions.program.is_some();
         let checks_all = matches!(self.metric, Metric::BytesPerWrite | Metric::Conflicts)
             || !rows.iter().any(is_program);
         // Rows without writes are skipped. If all rows lack writes they stay, so that the verdict is unknown.
-        let lacks_writes = move |row: &Row| self.metric.lacks_writes(&row.summary);
+        let lacks_writes = move |row: &Row| self.metric.lacks_writes(row);
         let all_lack_writes = rows.iter().all(lacks_writes);
         rows.iter().enumerate().filter(move |(_, row)| {
             let is_skipped = lacks_writes(row) && !all_lack_writes;
@@ -196,38 +187,37 @@ impl Threshold {
 
 impl Metric {
     /// Returns the metric's value for a configuration, or `None` if it was not reached or not measured.
-    pub fn of(self, summary: &Summarised) -> Option<f64> {
-        let column =
-            |percentiles: &crate::lab::results::result::Percentiles, percentile| -> Spread {
-                match percentile {
-                    Percentile::P50 => percentiles.p50,
-                    Percentile::P90 => percentiles.p90,
-                    Percentile::P99 => percentiles.p99,
-                    Percentile::Max => percentiles.max,
-                }
-            };
+    pub(crate) fn of(self, row: &Row) -> Option<f64> {
+        let column = |percentiles: &Percentiles, percentile| -> Spread {
+            match percentile {
+                Percentile::P50 => percentiles.p50,
+                Percentile::P90 => percentiles.p90,
+                Percentile::P99 => percentiles.p99,
+                Percentile::Max => percentiles.max,
+            }
+        };
         match self {
-            Metric::Converge(percentile) => column(&summary.converge_ms, percentile).median,
-            Metric::Ack(percentile) => column(&summary.ack_ms, percentile).median,
-            Metric::Issue(percentile) => column(&summary.converge_from_issue_ms, percentile).median,
-            Metric::Lost => Some(summary.lost as f64),
-            Metric::Diverged => Some(summary.diverged as f64),
-            Metric::Unfinished => Some(summary.unfinished as f64),
-            Metric::Conflicts => Some(summary.conflicts as f64),
-            Metric::MessagesPerWrite => summary.messages_per_write.median,
-            Metric::BytesPerWrite => summary.bytes_per_write.median,
-            Metric::AckedPerSecond => summary.acked_per_second.median,
+            Metric::Converge(percentile) => column(&row.converge_ms, percentile).median,
+            Metric::Ack(percentile) => column(&row.ack_ms, percentile).median,
+            Metric::Issue(percentile) => column(&row.converge_from_issue_ms, percentile).median,
+            Metric::Lost => Some(row.lost as f64),
+            Metric::Diverged => Some(row.diverged as f64),
+            Metric::Unfinished => Some(row.unfinished as f64),
+            Metric::Conflicts => Some(row.conflicts as f64),
+            Metric::MessagesPerWrite => row.messages_per_write.median,
+            Metric::BytesPerWrite => row.bytes_per_write.median,
+            Metric::AckedPerSecond => row.acked_per_second.median,
         }
     }
 
     /// Whether the metric is a time, cost or rate of writes, and the load had no writes.
-    fn lacks_writes(self, summary: &Summarised) -> bool {
-        summary.writes == 0
+    fn lacks_writes(self, row: &Row) -> bool {
+        row.writes == 0
             && !matches!(self, Self::Lost | Self::Diverged | Self::Unfinished | Self::Conflicts)
     }
 
     /// Whether the metric is a time.
-    pub fn is_time(self) -> bool {
+    pub(crate) fn is_time(self) -> bool {
         matches!(self, Metric::Converge(_) | Metric::Ack(_) | Metric::Issue(_))
     }
 }
@@ -326,12 +316,12 @@ impl fmt::Display for Threshold {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::results::result::tests::sample_run;
-    use crate::lab::results::result::{RunResult, summarised};
+    use crate::lab::results::run::Run;
+    use crate::lab::results::run::tests::sample_run;
 
-    fn check(condition: &str, run: RunResult) -> Finding {
+    fn check(condition: &str, run: Run) -> Finding {
         let condition: Threshold = condition.parse().unwrap();
-        condition.check(&summarised(&[run])[0], None)
+        condition.check(&Row::group(&[run])[0], None)
     }
 
     /// The sample run has p50 100 ms, p99 198 ms, acknowledgements of 20 µs, 4 messages and 300
@@ -372,8 +362,8 @@ mod tests {
 
     #[test]
     fn write_times_are_not_checked_for_a_load_without_writes() {
-        let reads = RunResult { writes: 0, nodes: 5, ..sample_run(0, 1) };
-        let rows = Row::group(&[reads.clone().into(), sample_run(0, 1).into()]);
+        let reads = Run { writes: 0, nodes: 5, ..sample_run(0, 1) };
+        let rows = Row::group(&[reads.clone(), sample_run(0, 1)]);
         let limit: Threshold = "p99>1ms".parse().unwrap();
         let indexes: Vec<_> = limit.rows_to_check(&rows).map(|(index, _)| index).collect();
         assert_eq!(indexes, [1]);
@@ -386,8 +376,8 @@ mod tests {
     /// A run twice as slow as the baseline exceeds 1.9x but not 2.1x. Without a baseline the result is unknown.
     #[test]
     fn multiples_refer_to_the_baseline() {
-        let before = &summarised(&[sample_run(0, 1)])[0];
-        let now = &summarised(&[sample_run(0, 2)])[0];
+        let before = &Row::group(&[sample_run(0, 1)])[0];
+        let now = &Row::group(&[sample_run(0, 2)])[0];
         let check =
             |condition: &str, before| condition.parse::<Threshold>().unwrap().check(now, before);
         assert_eq!(check("p50>1.9x", Some(before)), Finding::Crossed);
@@ -397,10 +387,12 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_split_at_commas_and_spaces_are_ignored() {
-        let conditions = Threshold::parse_all("p99>500ms, lost>0 ,ack.p99 >= 2 ms").unwrap();
-        let texts: Vec<String> = conditions.iter().map(ToString::to_string).collect();
-        assert_eq!(texts, ["p99>500ms", "lost>0", "ack.p99 >= 2 ms"]);
+    fn spaces_in_a_condition_are_ignored() {
+        let condition: Threshold = " ack.p99 >= 2 ms ".parse().unwrap();
+        assert_eq!(
+            (condition.to_string().as_str(), condition.bound),
+            ("ack.p99 >= 2 ms", Bound::Absolute(2.0))
+        );
     }
 
     #[test]
@@ -418,6 +410,5 @@ mod tests {
         assert_eq!(error("p99>1.2.3"), ThresholdError::Number("1.2.3".to_owned()));
         assert!(matches!(error("p99>5h"), ThresholdError::Unit { .. }));
         assert!(matches!(error("lost>5ms"), ThresholdError::Unit { .. }));
-        assert!(Threshold::parse_all("p99>5ms,").is_err());
     }
 }

@@ -9,16 +9,18 @@
 
 use crate::lab::format::short;
 use crate::lab::plan::config::CompareConfig;
-use crate::lab::results::extras::Measures;
-use crate::lab::results::finished::Run;
+use crate::lab::results::measures::Measures;
 use crate::lab::results::note::Note;
 use crate::lab::results::note::NoteKind::{FewWrites, Saturated, Warning};
 use crate::lab::results::record::ReachedBy;
-use crate::lab::results::result::{RunResult, Summarised, Verdict};
+use crate::lab::results::run::Run;
 use crate::lab::results::saturation::{BUSY_PERCENT_MAX, ISSUE_LAG_MS_MAX, QUEUED_PERCENT_MAX};
 use crate::lab::results::statistics::Spread;
+use crate::lab::results::verdict::Verdict;
 use crate::lab::run::outside::WRITERS_MIN;
 use crate::lab::summary::baseline::SAMPLES_MIN;
+use crate::lab::summary::older;
+use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::config::FANOUT_DEFAULT;
@@ -44,9 +46,7 @@ const BURST_FACTOR: f64 = 3.0;
 /// Describes the unacknowledged, unfinished and lost writes of a row, and its verdict unless that is ok. Returns `None`
 /// if there is nothing to report.
 pub(in crate::lab) fn describe_shortfall(runs: &[Run]) -> Option<String> {
-    let sum = |count: fn(&RunResult) -> usize| {
-        runs.iter().map(|it| count(&it.result)).fold(0, usize::saturating_add)
-    };
+    let sum = |count: fn(&Run) -> usize| runs.iter().map(count).fold(0, usize::saturating_add);
     let counts = [
         (
             sum(|it| it.writes.saturating_sub(it.acked)),
@@ -60,20 +60,15 @@ pub(in crate::lab) fn describe_shortfall(runs: &[Run]) -> Option<String> {
         .iter()
         .filter(|(count, _)| *count > 0)
         .map(|(count, what)| format!("{count} of {writes} writes {what}"));
-    let verdict = runs.iter().map(|it| it.result.verdict).max().filter(|it| *it != Verdict::Ok);
+    let verdict = runs.iter().map(|it| it.verdict).max().filter(|it| *it != Verdict::Ok);
     parts
         .chain(verdict.map(|it| format!("the verdict is \"{}\"", it.word())))
         .reduce(|all, next| format!("{all}; {next}"))
 }
 
-/// Returns the evidence that the measuring machine was the limit, if it was. `run` is the row's first
-/// run, and the other arguments summarize all its runs.
-pub(in crate::lab) fn signs_of_saturation(
-    run: &Run,
-    summary: &Summarised,
-    busy_percent: Option<f64>,
-    measures: &Measures,
-) -> Option<String> {
+/// Returns the evidence that the measuring machine was the limit, if it was.
+pub(in crate::lab) fn signs_of_saturation(row: &Row) -> Option<String> {
+    let Row { busy_percent, measures, conditions, .. } = row;
     let signs = [
         busy_percent
             .filter(|it| *it > BUSY_PERCENT_MAX)
@@ -84,85 +79,72 @@ pub(in crate::lab) fn signs_of_saturation(
             .map(|_| "other processes kept the nodes waiting for a core".to_owned()),
         measures
             .resolution_p99_ms
-            .filter(|it| run.detail.conditions.program.is_some() && *it > RESOLUTION_MS_MAX)
+            .filter(|it| conditions.program.is_some() && *it > RESOLUTION_MS_MAX)
             .map(|it| {
                 format!("the program's reads were {} ms apart (p99), unless it blocks", short(it))
             }),
         // Writes that were issued late suggest a busy machine, unless they waited for a connection to an external
         // store.
-        describe_issue_lag(summary).filter(|_| !lacks_connections(run, summary)),
+        describe_issue_lag(row).filter(|_| !lacks_connections(row)),
     ];
     let signs = signs.into_iter().flatten().reduce(|all, next| format!("{all}, {next}"))?;
     // Catch-up is measured after the load, so saturation during the load does not affect it.
-    run.detail.conditions.joiner.is_none().then_some(signs)
+    conditions.joiner.is_none().then_some(signs)
 }
 
 pub(super) fn saturation_caveat(signs: &str) -> Note {
     Saturated.note(format!("{SATURATED}: {signs}; the times are too high"))
 }
 
-/// Returns the caveats that follow from how a row was measured. `run` is its first run. `swept_axes` are the numeric
-/// parameters, such as the fan-out, that appear in the rows' labels.
-pub(in crate::lab) fn method_caveats(
-    run: &Run,
-    summary: &Summarised,
-    swept_axes: &[Swept],
-) -> impl Iterator<Item = Note> {
-    let has_few_writes =
-        (1..SAMPLES_MIN).contains(&summary.writes) && run.detail.conditions.joiner.is_none();
-    let uses_old_arrival_rule = run.detail.reached_by == ReachedBy::Stamp
-        && run.detail.conditions.external_system().is_none();
-    let old_arrival_rule = (uses_old_arrival_rule && summary.conflicts > 0).then(|| {
-        Warning.note(
-            "a write that lost a conflict counts as present wherever the winner is, as in all reports before \
-             version 7, so times and stale reads can be too low",
-        )
-    });
+/// Returns the caveats that follow from how a row was measured.
+pub(in crate::lab) fn method_caveats(row: &Row) -> impl Iterator<Item = Note> {
+    let run = &row.runs[0];
+    let has_few_writes = (1..SAMPLES_MIN).contains(&row.writes) && row.conditions.joiner.is_none();
+    let is_by_stamp =
+        run.reached_by == ReachedBy::Stamp && row.conditions.external_system().is_none();
+    let by_stamp =
+        (is_by_stamp && row.conflicts > 0).then(|| Warning.note(older::BY_STAMP_WARNING));
     let few_writes =
         format!("with fewer than {SAMPLES_MIN} writes in a run, p99 is only its slowest write");
     let others = [
-        describe_issue_lag(summary)
-            .filter(|_| lacks_connections(run, summary))
+        describe_issue_lag(row)
+            .filter(|_| lacks_connections(row))
             .map(|lag| format!("{lag}, because all connections waited for replies; lower --rate")),
-        capped_fanout(run, swept_axes),
+        capped_fanout(run, &row.swept_axes),
         full_medium(run),
         coarse_polling(run),
     ];
     let others = others.into_iter().flatten().map(|text| Warning.note(text));
-    old_arrival_rule
-        .into_iter()
-        .chain(has_few_writes.then(|| FewWrites.note(few_writes)))
-        .chain(others)
+    by_stamp.into_iter().chain(has_few_writes.then(|| FewWrites.note(few_writes))).chain(others)
 }
 
 /// Says how much later than planned the writes were issued, if that is too late.
-fn describe_issue_lag(summary: &Summarised) -> Option<String> {
-    let lag = summary.issue_lag_p99_ms.filter(|it| *it > ISSUE_LAG_MS_MAX)?;
+fn describe_issue_lag(row: &Row) -> Option<String> {
+    let lag = row.issue_lag_p99_ms.filter(|it| *it > ISSUE_LAG_MS_MAX)?;
     Some(format!("writes were issued {} ms late (p99)", short(lag)))
 }
 
 /// Whether an external store replies so slowly that a burst of writes may find no free connection. The writes in flight
 /// are estimated as the rate times the p99 latency, and compared with `WRITERS_MIN`, the fewest connections that
 /// `compare` opens.
-fn lacks_connections(run: &Run, summary: &Summarised) -> bool {
-    let in_flight = summary.ack_ms.p99.max.map(|ms| run.result.rate * ms / 1e3);
-    run.detail.conditions.store.is_some() && in_flight > Some(WRITERS_MIN as f64 / BURST_FACTOR)
+fn lacks_connections(row: &Row) -> bool {
+    let in_flight = row.ack_ms.p99.max.map(|ms| row.rate * ms / 1e3);
+    row.conditions.store.is_some() && in_flight > Some(WRITERS_MIN as f64 / BURST_FACTOR)
 }
 
 /// Returns a caveat if a user's program was polled so rarely that this inflates its convergence time.
 fn coarse_polling(run: &Run) -> Option<String> {
-    let resolution =
-        run.detail.conditions.program.as_ref().and(run.detail.measures.resolution_p50_ms)?;
-    (POLLS_PER_CONVERGENCE_MIN * resolution > run.result.converge_from_issue_ms.p50?).then(|| {
+    let resolution = run.conditions.program.as_ref().and(run.measures.resolution_p50_ms)?;
+    (POLLS_PER_CONVERGENCE_MIN * resolution > run.converge_from_issue_ms.p50?).then(|| {
         "much of its time to all may be the wait for the next read; use slower links, as with --profiles glomers".to_owned()
     })
 }
 
 /// Returns a caveat if the messages nearly fill the bandwidth that all links share.
 fn full_medium(run: &Run) -> Option<String> {
-    let share = run.detail.measures.medium_percent.filter(|it| *it > MEDIUM_PERCENT_MAX)?;
+    let share = run.measures.medium_percent.filter(|it| *it > MEDIUM_PERCENT_MAX)?;
     let simulator_note =
-        if run.result.simulated { ", and the simulator has no congestion control" } else { "" };
+        if run.simulated { ", and the simulator has no congestion control" } else { "" };
     Some(format!(
         "the messages need {share} % of the shared medium{simulator_note}; lower --rate or --values"
     ))
@@ -171,11 +153,10 @@ fn full_medium(run: &Run) -> Option<String> {
 /// Returns a caveat if the nodes used a lower fan-out than the one that the user chose. The default fan-out counts as
 /// chosen only if the rows compare fan-outs, or in the `classic` model of synchronous rounds.
 fn capped_fanout(run: &Run, swept_axes: &[Swept]) -> Option<String> {
-    let fanout = run.result.fanout;
+    let fanout = run.fanout;
     let depends_on_fanout = Swept::Fanout.value(run).is_some();
-    let is_chosen = fanout != FANOUT_DEFAULT
-        || run.detail.conditions.classic
-        || swept_axes.contains(&Swept::Fanout);
+    let is_chosen =
+        fanout != FANOUT_DEFAULT || run.conditions.classic || swept_axes.contains(&Swept::Fanout);
     if !(depends_on_fanout && is_chosen) {
         return None;
     }
@@ -186,7 +167,7 @@ fn capped_fanout(run: &Run, swept_axes: &[Swept]) -> Option<String> {
     if fanout > peers {
         return Some(format!("the fan-out acts as {peers}, the number of peers"));
     }
-    (hubs < fanout && fanout < peers && !run.detail.conditions.classic).then(|| format!(
+    (hubs < fanout && fanout < peers && !run.conditions.classic).then(|| format!(
         "the fan-out acts as {hubs}, because a writer that cannot push to all {peers} peers uses as many relays \
          as the square root of the size at most"
     ))
@@ -194,7 +175,7 @@ fn capped_fanout(run: &Run, swept_axes: &[Swept]) -> Option<String> {
 
 /// Returns how many nodes hold each key.
 fn replica_count(run: &Run) -> usize {
-    run.detail.shape().map_or(run.result.nodes, |shape| shape.replicas)
+    run.shape().map_or(run.nodes, |shape| shape.replicas)
 }
 
 /// Returns notes on the parts of the profiles that had no effect or were emulated inaccurately.
@@ -210,8 +191,8 @@ fn wrong_delays(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = St
     config.links.iter().filter_map(|links| {
         let name = links.profile.name();
         let median = |delay: fn(&Measures) -> Option<f64>| {
-            let of_profile = runs.iter().filter(|it| it.result.profile == name);
-            let delays = of_profile.map(|it| delay(&it.detail.measures)).filter(Option::is_some);
+            let of_profile = runs.iter().filter(|it| it.profile == name);
+            let delays = of_profile.map(|it| delay(&it.measures)).filter(Option::is_some);
             Spread::of(&delays.collect::<Vec<_>>()).median
         };
         let (planned, measured) = (median(|it| it.delay_planned_ms)?, median(|it| it.delay_measured_ms)?);
@@ -231,11 +212,11 @@ fn wrong_delays(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = St
 fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = String> {
     config.links.iter().filter_map(|links| {
         let cut_seconds = links.profile.first_cut()?.as_secs_f64();
-        let of_profile = || runs.iter().filter(|it| it.result.profile == links.profile.name());
-        if of_profile().any(|it| it.operation_count() as f64 / it.result.rate > cut_seconds) {
+        let of_profile = || runs.iter().filter(|it| it.profile == links.profile.name());
+        if of_profile().any(|it| it.operation_count() as f64 / it.rate > cut_seconds) {
             return None;
         }
-        let effect = if of_profile().any(|it| it.result.seconds > cut_seconds) {
+        let effect = if of_profile().any(|it| it.seconds > cut_seconds) {
             "The partition met only the writes that were still spreading"
         } else {
             "No partition was met"
@@ -265,17 +246,17 @@ mod tests {
 
     use super::*;
     use crate::lab::plan::config::tests::small_config;
-    use crate::lab::results::result::tests::sample_run;
+    use crate::lab::results::run::tests::sample_run;
 
     /// The planned delay is 250 µs. Each case has the measured delays of three runs in µs, and a part of the note if
     /// one is expected.
     #[test]
     fn a_delay_that_is_off_by_half_in_most_runs_gets_one_note() {
         let run = |micros| {
-            let mut run = Run::from(sample_run(0, 1));
+            let mut run = sample_run(0, 1);
             // A run's delay is the median of its packets, so one packet that stalls for 90 ms changes nothing.
             let packets = [micros, 90_000, micros].map(Duration::from_micros).into_iter();
-            run.detail.measures.record_delays(packets.map(|it| (Duration::from_micros(250), it)));
+            run.measures.record_delays(packets.map(|it| (Duration::from_micros(250), it)));
             run
         };
         for (micros, expected) in [
@@ -285,7 +266,7 @@ mod tests {
             ([374, 250, 5_000], None),
         ] {
             // The last run has no measured delay, like that of a user's program.
-            let runs = [&micros.map(run)[..], &[sample_run(0, 1).into()]].concat();
+            let runs = [&micros.map(run)[..], &[sample_run(0, 1)]].concat();
             let notes = profile_notes(&small_config(), &runs);
             assert_eq!(notes.len(), expected.iter().len(), "{notes:?}");
             assert!(expected.is_none_or(|it| notes[0].contains(it)), "{notes:?}");

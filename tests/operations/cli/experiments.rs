@@ -10,7 +10,7 @@ fn classic_push_takes_the_rounds_of_the_textbook() {
     let report = compare(
         "--simulate --strategies classic-push --nodes 16,200 --fanout 1,3 --writes 20 --rate 10",
     );
-    assert_eq!(report["format_version"], 8);
+    assert_eq!(report["format_version"], 9);
     let cases = [(16.0, 1.0), (16.0, 3.0), (200.0, 1.0), (200f64, 3.0)];
     for (ms, (n, fanout)) in column(&report, P50).into_iter().zip(cases) {
         let formula = n.log(fanout + 1.0) + n.ln() / fanout;

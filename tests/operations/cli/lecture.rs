@@ -89,22 +89,22 @@ fn a_returning_and_a_new_node_meet_the_same_voters() {
 }
 
 #[test]
-fn an_older_baseline_keeps_its_keys_and_its_returning_voter() {
+fn a_baseline_with_other_hot_keys_or_voters_is_another_experiment() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("old.json");
-    for (flags, field, old) in [
-        ("--workload ycsb-a --writes 200", "zipf_ranks", None),
-        ("--missed 100 --keys 10", "voters", Some(5)),
+    for (flags, field, old, difference) in [
+        ("--workload ycsb-a --writes 200", "zipf_ranks", None, "hottest keys"),
+        ("--missed 100 --keys 10", "voters", Some(5), "number of voters"),
     ] {
         let flags = format!("--simulate --consistency strong --runs 1 {flags}");
         let mut report = compare(&flags);
         let current = report["runs"][0][field].clone();
-        for (value, has_note) in [(current, false), (old.into(), true)] {
-            report["runs"][0][field] = value.clone();
+        for (value, has_note) in [(current.clone(), false), (old.into(), true)] {
+            report["runs"][0][field] = value;
             fs::write(&file, report.to_string()).unwrap();
             let again = compare(&format!("{flags} --baseline {}", file.display()));
-            assert_eq!(again["runs"][0][field], value);
-            assert_eq!(again["notes"].to_string().contains("As in the baseline"), has_note);
+            assert_eq!(again["runs"][0][field], current);
+            assert_eq!(again["notes"].to_string().contains(difference), has_note);
         }
     }
 }
@@ -221,7 +221,7 @@ fn one_limited_port_is_reported_and_is_no_limit_for_other_writers() {
     let profile = super::file(&folder, "a.toml", "description = 'a'\nports.4 = '20 Mbit/s'", 0o600);
     let flags = format!("pictures --nodes 5 --writes 9 --values 20kb --profiles {profile}");
     let mut report = compare(&flags);
-    assert_eq!((column(&report, "/port_mbit"), &report["format_version"]), (vec![20.0], &8.into()));
+    assert_eq!((column(&report, "/port_mbit"), &report["format_version"]), (vec![20.0], &9.into()));
     let new = super::file(&folder, "new.json", &report.to_string(), 0o600);
     assert!(!succeed(quorumor().args(["report", &new])).contains("One copy alone"));
 

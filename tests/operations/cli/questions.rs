@@ -55,7 +55,7 @@ fn the_printed_command_repeats_a_sweep_and_its_json_gives_the_same_page() {
         --interval 50ms,1s --loss 0%,2.5% --down 0,1 --topology ring,mesh --deadline 1m";
     let page = file(&folder, "first.html", "", 0o600);
     let report = compare(&format!("{flags} --html {page}"));
-    assert_eq!((report["format_version"].as_u64(), column(&report, "/down").len()), (Some(8), 36));
+    assert_eq!((report["format_version"].as_u64(), column(&report, "/down").len()), (Some(9), 36));
     assert_eq!(report["configurations"].as_array().expect("rows").len(), 36);
     let command = report["command"].as_str().and_then(|it| it.strip_prefix("quorumor compare"));
     assert_eq!(compare(command.expect("a command")), report);

@@ -107,12 +107,15 @@ fn the_share_of_conflicts_is_shown_where_writes_lost() {
 }
 
 #[test]
-fn ratios_to_an_older_report_use_its_definition() {
-    const NOTE: &str = "The ratios use the definition of reports before version 7";
+fn ratios_to_a_report_that_is_timed_by_stamp_get_a_warning() {
+    const NOTE: &str = "when a write counts as arrived";
+    let output =
+        |words, more: &[&str]| Vec::from_iter(output(words, more).split_whitespace()).join(" ");
     let folder = tempfile::tempdir().expect("a folder");
     let json = file(&folder, "new.json", "", 0o600);
-    let text = output(CUT, &["--baseline", WITH_CUT, "--fail-if", "p50>1.5x", "--json", &json]);
+    let text = output(CUT, &["--baseline", WITH_CUT]);
     assert!(text.contains(NOTE), "{text}");
+    output(CUT, &["--json", &json]);
     let [before, now] = [WITH_CUT, &json].map(|path| {
         let report: Value = serde_json::from_slice(&fs::read(path).expect("a file")).expect("JSON");
         report["runs"][0]["issue_to_all_ms"]["p50"].as_f64().expect("a time")
@@ -121,8 +124,6 @@ fn ratios_to_an_older_report_use_its_definition() {
     for files in [[WITH_CUT, &json], [&json, WITH_CUT]] {
         let page = output("report --html -", &files);
         assert!(page.contains(NOTE) && page.contains("counts as present wherever the winner is"));
-        let ratio = page.split("data-title=\"Time from issue to all\">").nth(1).expect("a ratio");
-        assert!((0.7..1.5).contains(&ratio[..4].parse::<f64>().expect("a number")), "{files:?}");
     }
     let released = ["0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
         .map(|it| fixture(&format!("compare-{it}-split.json")).display().to_string());
@@ -187,7 +188,7 @@ fn stale_reads_are_measured_in_both_modes() {
 fn plot_data_is_bounded() {
     let report =
         compare("--simulate --consistency eventual --profiles lan --nodes 30 --writes 1000");
-    assert_eq!(report["format_version"], 8);
+    assert_eq!(report["format_version"], 9);
     let bytes = report["runs"][0]["plots"].to_string().len();
     assert!((1_000..12_000).contains(&bytes), "{bytes}");
 }
@@ -280,6 +281,8 @@ fn unusable_files_are_refused() {
     }
     let json = file(&folder, "a.json", &fs::read_to_string(RELEASED).expect("JSON"), 0o600);
     refuses(&["report", &json, "--html", &json], 2, &["overwrite"]);
+    let peak = fixture("peak-0.11.0.json").display().to_string();
+    refuses(&["compare", "--baseline", &peak], 2, &["baseline", "--peak"]);
     refuses(&["compare", "--json", "-", "--html", "-"], 2, &["--html"]);
     refuses(&["compare", "--clock", "hybrid,hybrid"], 2, &["twice"]);
 }

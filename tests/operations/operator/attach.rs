@@ -152,8 +152,6 @@ fn probes_are_timed_by_their_dots_and_leave_no_traces(setup: Setup) {
     let measured = &report["runs"][0];
     assert!(measured["reached_by"] == "dot" && measured["converged"] == 100, "{measured}");
     if !setup.is_strong {
-        let median = |run: &Value| run["issue_to_all_ms"]["p50"].as_f64().expect("a time");
-        assert!(median(measured) >= median(&measured["by_stamp"]), "{measured}");
         assert!(measured["conflicts"].as_u64() > Some(0), "{measured}");
     }
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use async_std::task;
-use quorumor::lab::placement::Placement;
+use quorumor::lab::results::placement::Placement;
 use quorumor::net::{NodeIdentity, Secret};
 use quorumor::protocol::operation::Mode;
 use quorumor::server::{Layout, Node, NodeConfig};

@@ -43,7 +43,7 @@ impl AccountView {
 
     /// The bars share a scale, except that rounds alone fill the width. The parts add up to the row's time.
     pub(super) fn all(rows: &[(&Row, String)]) -> Vec<Self> {
-        let is_by_rounds = |row: &Row| row.runs[0].result.relies_on_rounds();
+        let is_by_rounds = |row: &Row| row.runs[0].relies_on_rounds();
         let times =
             rows.iter().filter(|it| !is_by_rounds(it.0)).filter_map(|it| TIME_TO_ALL.value(it.0));
         let longest_ms = times.filter(|it| it.is_finite()).fold(f64::MIN_POSITIVE, f64::max);

@@ -117,7 +117,7 @@ impl Answer {
             // A no-break space keeps each unit on the line of its number.
             answer.text = findings.text.replace(" %", "\u{a0}%");
             answer.notes = findings.notes(&comparison.rows, &comparison.notes);
-            if view.rows.iter().all(|it| it.totals.conditions.external_system().is_none()) {
+            if view.rows.iter().all(|it| it.conditions.external_system().is_none()) {
                 answer.set_up = method::set_up_sentence(&view.rows);
             }
         }
@@ -152,9 +152,10 @@ impl Answer {
             Plot::BarsWithLatencyTimeline => {
                 // The legend names the rows in which a node fails. These have a scheduled fault, or come from a running
                 // cluster (`--attach`), where the user causes the failure by hand.
-                let rows_with_faults = view.rows.iter().filter(|row| {
-                    row.totals.conditions.faults.is_some() || row.runs[0].is_attached()
-                });
+                let rows_with_faults = view
+                    .rows
+                    .iter()
+                    .filter(|row| row.conditions.faults.is_some() || row.runs[0].is_attached());
                 legend.extend(rows_with_faults.map(|row| (view.row_label(row), pen_of(row))));
                 vec![latency_timeline(&view.rows, pen_of)]
             }
@@ -164,8 +165,7 @@ impl Answer {
                 vec![measured_and_calculated_figure(&curves, metric, calculated, &mut legend)]
             }
         };
-        let measures_user_program =
-            view.rows.iter().any(|it| it.totals.conditions.program.is_some());
+        let measures_user_program = view.rows.iter().any(|it| it.conditions.program.is_some());
         let bar_row = |row: &&Row| BarRow {
             label: view.row_label(row),
             pen: pen_of(row),
@@ -210,7 +210,7 @@ impl Answer {
     /// Returns the last few of the `rows` with their labels, eventual mode first and rounds alone last.
     fn labelled<'a>(view: &View<'_>, rows: &[&'a Row]) -> Vec<(&'a Row, String)> {
         let mut rows = rows[rows.len().saturating_sub(PANELS_MAX)..].to_vec();
-        rows.sort_by_key(|row| (row.runs[0].result.relies_on_rounds(), row.is_strong()));
+        rows.sort_by_key(|row| (row.runs[0].relies_on_rounds(), row.is_strong()));
         rows.into_iter().map(|row| (row, super::capitalized(&view.row_label(row)))).collect()
     }
 
@@ -234,14 +234,12 @@ impl Picture {
             return None;
         }
         let mut rows = rows.to_vec();
-        rows.retain(|row| {
-            row.explanation().is_some() || row.runs[0].detail.fault_timeline.is_some()
-        });
-        if rows.iter().any(|row| row.runs[0].detail.fault_timeline.is_some()) {
-            rows.retain(|row| row.runs[0].detail.fault_timeline.is_some());
+        rows.retain(|row| row.explanation().is_some() || row.runs[0].fault_timeline.is_some());
+        if rows.iter().any(|row| row.runs[0].fault_timeline.is_some()) {
+            rows.retain(|row| row.runs[0].fault_timeline.is_some());
         }
         rows.truncate(PANELS_MAX);
-        rows.sort_by_key(|row| (row.runs[0].result.relies_on_rounds(), row.is_strong()));
+        rows.sort_by_key(|row| (row.runs[0].relies_on_rounds(), row.is_strong()));
         let rows = Vec::from_iter(rows.into_iter().map(|row| (row, row.variant_label())));
         let (figure, keys) =
             faults::figure(&rows).or_else(|| Some((one_write::figure(&rows)?, Vec::new())))?;
@@ -319,16 +317,14 @@ fn sweep_figures(parameter: Swept, curves: &[(Curve<'_>, Pen)], metrics: &[Metri
             );
             chart.add(
                 Mark::Crosses,
-                points(curve, |row| {
-                    (metric.spread_of)(row).median.filter(|_| !row.totals.complete)
-                }),
+                points(curve, |row| (metric.spread_of)(row).median.filter(|_| !row.complete)),
             );
         }
         let caption_parts = [
             (has_theory, " Dashed: theory."),
             (shows_p99, " Dashed: p99."),
             (
-                rows().any(|row| !row.totals.complete),
+                rows().any(|row| !row.complete),
                 " × or no point: requests were refused or unfinished.",
             ),
         ];
@@ -393,14 +389,13 @@ fn measured_and_calculated_figure(
 fn latency_timeline(rows: &[&Row], pen_of: impl Fn(&Row) -> Pen) -> Figure {
     // A run is divided into short periods. Returns each period's time and its longest write latency, or `None` if a
     // write got no acknowledgement.
-    let longest_waits = |row: &&Row| {
-        row.runs[0].detail.plots.as_ref().map(|it| it.waits.clone()).unwrap_or_default()
-    };
+    let longest_waits =
+        |row: &&Row| row.runs[0].plots.as_ref().map(|it| it.waits.clone()).unwrap_or_default();
     let (times, waits): (Vec<_>, Vec<_>) = rows.iter().flat_map(longest_waits).unzip();
     let x = Axis::linear("Time of issue (s)", times.into_iter().fold(0.0, f64::max));
     let y = Axis::log("ms (log scale)", &waits.into_iter().flatten().collect::<Vec<_>>());
     let (mut chart, mut shaded) = (Chart::default(), Vec::new());
-    for period in rows.iter().flat_map(|row| outages(&row.totals.conditions, x.span.end)) {
+    for period in rows.iter().flat_map(|row| outages(&row.conditions, x.span.end)) {
         if !shaded.contains(&period) {
             shaded.push(period);
             chart.shade(period, &y);

@@ -7,7 +7,7 @@
 use super::axis::Axis;
 use super::chart::{Chart, HALF_WIDTH, Mark, Pen};
 use super::{Figure, Series};
-use crate::lab::results::result::Percentiles;
+use crate::lab::results::statistics::Percentiles;
 use crate::lab::summary::distributions;
 use crate::lab::summary::row::split_by;
 
@@ -46,7 +46,7 @@ pub(super) fn peers_reached(all_series: &[&Series<'_>]) -> Option<Figure> {
     let (mut chart, mut drawn_models) = (Chart::default(), Vec::new());
     for series in all_series {
         let curve = distributions::reached(series.row);
-        let run = &series.row.runs[0].result;
+        let run = &series.row.runs[0];
         let undrawn_model = series.row.runs[0].epidemic_model().filter(|model| {
             model.nodes > 1
                 && !curve.is_empty()
@@ -97,12 +97,12 @@ pub(super) fn stale_reads(all_series: &[&Series<'_>]) -> Option<Figure> {
 pub(super) fn convergence_by_size(all_series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
     for (_, mut series_by_size) in split_by(all_series, |series| series.label.clone()) {
-        series_by_size.sort_by_key(|series| series.row.summary.nodes);
+        series_by_size.sort_by_key(|series| series.row.nodes);
         let points = |pick: fn(Percentiles) -> Option<f64>| -> Vec<_> {
             series_by_size
                 .iter()
                 .filter_map(|Series { row, .. }| {
-                    Some((row.summary.nodes as f64, pick(row.totals.issue_to_all_ms)?))
+                    Some((row.nodes as f64, pick(row.issue_to_all_ms)?))
                 })
                 .collect()
         };
@@ -123,9 +123,8 @@ pub(super) fn convergence_by_size(all_series: &[&Series<'_>]) -> Option<Figure> 
 /// Convergence against traffic, if there is something to compare.
 pub(super) fn convergence_by_traffic(all_series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
-    for series in all_series.iter().filter(|series| series.row.totals.complete) {
-        let (bytes, time) =
-            (series.row.bytes_per_write().median, series.row.totals.issue_to_all_ms);
+    for series in all_series.iter().filter(|series| series.row.complete) {
+        let (bytes, time) = (series.row.pooled_bytes().median, series.row.issue_to_all_ms);
         let (median, p99) = (bytes.zip(time.p50.median), bytes.zip(time.p99.median));
         chart.add(Mark::Line(series.pen), median.into_iter().chain(p99).collect());
         chart.add(Mark::Markers(series.pen), median.into_iter().collect());

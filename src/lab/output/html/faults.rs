@@ -18,8 +18,7 @@ const OFFSET: f64 = 0.27;
 /// Returns the figure and its legend for the rows that have a timeline.
 pub(super) fn figure(rows: &[(&Row, String)]) -> Option<(Figure, Vec<(String, Pen)>)> {
     let timelines = Vec::from_iter(
-        rows.iter()
-            .filter_map(|(row, label)| Some((row.runs[0].detail.fault_timeline.as_ref()?, label))),
+        rows.iter().filter_map(|(row, label)| Some((row.runs[0].fault_timeline.as_ref()?, label))),
     );
     let seconds = timelines.iter().map(|(it, _)| it.seconds).reduce(f64::max)?;
     let panels = timelines.iter().map(|(timeline, label)| draw(timeline, label, seconds));
@@ -41,8 +40,7 @@ pub(super) fn figure(rows: &[(&Row, String)]) -> Option<(Figure, Vec<(String, Pe
     );
     caption.extend(has_shards.then_some(" The primary and the voters are those of one shard."));
     let machines = timelines.iter().flat_map(|(it, _)| &it.machines);
-    // An older report has no writes at a failed machine, and does not say so.
-    let missing = machines.filter(|it| it.lacks_records || it.was_away() && it.writes.is_empty());
+    let missing = machines.filter(|it| it.lacks_records);
     let missing = listed(BTreeSet::from_iter(missing.map(|it| printable(&it.name))), "and");
     if rows[0].0.runs[0].is_attached() && !missing.is_empty() {
         caption += &format!(" The writes at {missing} were not recorded.");

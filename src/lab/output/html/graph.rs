@@ -16,7 +16,7 @@ impl Drawing {
     /// Lays out the topology of a row, which is the runs of one configuration. Returns `None` if the row's label does
     /// not name its topology, the row has too many nodes, or its edges were not recorded.
     pub(super) fn of(row: &Row) -> Option<Self> {
-        let (count, topology) = (row.summary.nodes, row.totals.conditions.topology);
+        let (count, topology) = (row.nodes, row.conditions.topology);
         if !row.shows_topology || count > GRAPH_NODES_MAX {
             return None;
         }
@@ -24,12 +24,9 @@ impl Drawing {
             Topology::Mesh => {
                 (0..count).flat_map(|high| (0..high).map(move |low| (low, high))).collect()
             }
-            _ => row.runs[0]
-                .detail
-                .plots
-                .as_ref()
-                .map(|it| it.edges.clone())
-                .filter(|it| !it.is_empty())?,
+            _ => {
+                row.runs[0].plots.as_ref().map(|it| it.edges.clone()).filter(|it| !it.is_empty())?
+            }
         };
         let nodes: Vec<_> = (0..count).map(|node| position(topology, node, count)).collect();
         let nodes: Vec<_> =

@@ -71,14 +71,14 @@ pub(super) fn by_profile_and_size<'a>(
 
 /// Returns the placement of the row's first run.
 fn placement_map(row: &Row, pen: Pen) -> Option<PlacementMap> {
-    let footprint = row.runs[0].detail.layout.as_ref()?;
+    let footprint = row.runs[0].layout.as_ref()?;
     let replicas = footprint.placement.iter();
     let replicas = replicas.flat_map(|it| it.replicas.iter().map(|node| (it.shard, *node)));
     Some(PlacementMap {
         name: footprint.shape.to_string(),
         pen,
         shards: footprint.shape.shards,
-        nodes: row.summary.nodes,
+        nodes: row.nodes,
         replicas: replicas.collect(),
     })
 }

@@ -66,7 +66,7 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
             series.push(Series { row, pen: pens.of(&label), label });
         }
     }
-    let profiles = split_by(&series, |one| printable(&one.row.summary.profile));
+    let profiles = split_by(&series, |one| printable(&one.row.profile));
     let layouts = sources
         .iter()
         .flat_map(|it| layouts::by_profile_and_size(it.tag, &it.comparison.rows, &series));
@@ -170,7 +170,7 @@ impl<'a> Source<'a> {
     fn new(comparison: &'a Comparison, tag: &'static str) -> Self {
         let rows = &comparison.rows;
         let mut method = method::description(rows).unwrap_or_default();
-        if rows.iter().all(|row| row.runs[0].detail.plots.is_none()) {
+        if rows.iter().all(|row| row.runs[0].plots.is_none()) {
             method = format!("{method} {NO_PLOTS_NOTE}");
         }
         Self { comparison, tag, method }
@@ -179,29 +179,29 @@ impl<'a> Source<'a> {
 
 impl Series<'_> {
     fn plots(&self) -> impl Iterator<Item = &Plots> {
-        self.row.runs.iter().filter_map(|run| run.detail.plots.as_ref())
+        self.row.runs.iter().filter_map(|run| run.plots.as_ref())
     }
 
     /// Returns the row's table cells, each with the title that labels it on a narrow screen.
     fn cells(&self) -> [(&'static str, String); 11] {
-        let (row, summary) = (self.row, &self.row.summary);
-        let to_all = row.totals.issue_to_all_ms;
-        let p50_range = if summary.runs == 1 {
+        let row = self.row;
+        let to_all = row.issue_to_all_ms;
+        let p50_range = if row.runs.len() == 1 {
             "-".to_owned()
         } else {
             format_range(to_all.p50).replace("..", "–")
         };
         [
-            ("Ack p50, ms", format_median(summary.ack_ms.p50)),
-            ("Ack p99, ms", format_median(summary.ack_ms.p99)),
+            ("Ack p50, ms", format_median(row.ack_ms.p50)),
+            ("Ack p99, ms", format_median(row.ack_ms.p99)),
             ("To all p50, ms", format_median(to_all.p50)),
             ("p50 range", p50_range),
             ("To all p99, ms", format_median(to_all.p99)),
             ("Stale reads, %", row.stale_reads_cell()),
             ("Acked in 1 s, %", row.served_cell()),
             ("Older won", row.older_won_cell()),
-            ("Messages", format_median(row.messages_per_write())),
-            ("Bytes", format_median(row.bytes_per_write())),
+            ("Messages", format_median(row.pooled_messages())),
+            ("Bytes", format_median(row.pooled_bytes())),
             ("Verdict", row.verdict_label().to_owned()),
         ]
     }
@@ -209,9 +209,9 @@ impl Series<'_> {
 
 impl<'a> Section<'a> {
     fn new(profile: &str, all_series: &[&'a Series<'a>]) -> Self {
-        let nodes = all_series.iter().map(|one| one.row.summary.nodes).max().unwrap_or(0);
+        let nodes = all_series.iter().map(|one| one.row.nodes).max().unwrap_or(0);
         let largest_series: Vec<_> =
-            all_series.iter().copied().filter(|one| one.row.summary.nodes == nodes).collect();
+            all_series.iter().copied().filter(|one| one.row.nodes == nodes).collect();
         let figures = [
             curves::ack_latency(&largest_series),
             curves::convergence_time(&largest_series),

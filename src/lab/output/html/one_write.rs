@@ -25,7 +25,7 @@ pub(super) fn figure(rows: &[(&Row, String)]) -> Option<Figure> {
     let recorded = rows.iter().filter_map(|(row, label)| {
         let writes = &row.explanation()?.writes;
         let writes = Vec::from_iter(writes.iter().filter(|write| write.is_consistent()));
-        (!writes.is_empty()).then_some((row.runs[0].result.relies_on_rounds(), label, writes))
+        (!writes.is_empty()).then_some((row.runs[0].relies_on_rounds(), label, writes))
     });
     let mut recorded = Vec::from_iter(recorded);
     recorded.sort_by_key(|(is_by_rounds, ..)| *is_by_rounds);

@@ -8,8 +8,7 @@ use super::Evidence;
 use super::cause::Cause;
 use super::flight::Flights;
 use super::path::Followed;
-use crate::lab::results::result::rounded;
-use crate::lab::results::statistics::percentile;
+use crate::lab::results::statistics::{percentile, rounded};
 
 /// The share of the writes that counts as typical, or as the slowest.
 const TYPICAL_SHARE: f64 = 0.2;

@@ -13,8 +13,7 @@ use super::account::Part;
 use super::flight::{Flights, OVERFLOW_MS};
 use super::path::{Followed, Segment};
 use super::ports::{DOWNLINK, FLIGHTS_MIN, UPLINK};
-use crate::lab::results::result::rounded;
-use crate::lab::results::statistics::percentile;
+use crate::lab::results::statistics::{percentile, rounded};
 
 /// Without its causes, the median must be shorter by this fraction, or else the p99 by that one.
 const MEDIAN_GAIN_MIN: f64 = 0.4;

@@ -12,8 +12,7 @@ use std::ops::Range;
 use super::pairing::{Conversation, Message, Place};
 use super::ports::{DOWNLINK, UPLINK};
 use super::{Evidence, ports};
-use crate::lab::results::statistics::milliseconds;
-use crate::lab::results::statistics::percentile;
+use crate::lab::results::statistics::{milliseconds, percentile};
 use crate::protocol::shard::narration::recording::Note;
 use crate::protocol::transfer::{MessageSplitter, VALUE_BYTES_MIN};
 

@@ -31,7 +31,7 @@ use self::path::Followed;
 pub(in crate::lab) use self::read::{FollowingRead, PlannedPair, RecordedRead};
 pub(in crate::lab) use self::write::{Arrow, RecordedWrite};
 use super::record::History;
-use super::result::RunResult;
+use super::run::Run;
 
 /// The explanation of one run, as the JSON report stores it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ struct Steps {
 
 /// What was observed for an explanation. Peers are indexes into `peers`, except in `history`, which has their numbers.
 pub(in crate::lab) struct Evidence<'a> {
-    pub(in crate::lab) run: &'a RunResult,
+    pub(in crate::lab) run: &'a Run,
     pub(in crate::lab) is_sharded: bool,
     /// The timed writes.
     pub(in crate::lab) history: &'a History,

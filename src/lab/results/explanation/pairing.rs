@@ -7,8 +7,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
-use crate::lab::results::statistics::milliseconds;
-use crate::lab::results::statistics::percentile;
+use crate::lab::results::statistics::{milliseconds, percentile};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::shard::narration::Kind;
 use crate::protocol::shard::narration::recording::{Note, Timeline};

@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::pairing::{Conversation, Message};
 use super::write::Arrow;
 use super::{Evidence, Explanation};
-use crate::lab::results::result::rounded;
-use crate::lab::results::statistics::percentile;
+use crate::lab::results::statistics::{percentile, rounded};
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::shard::narration::Kind;
 

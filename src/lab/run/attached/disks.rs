@@ -9,7 +9,7 @@ use super::{AttachError, MemberRpc};
 use crate::lab::format::short;
 use crate::lab::plan::config::Consistency;
 use crate::lab::results::explanation::Part;
-use crate::lab::results::finished::Run;
+use crate::lab::results::run::Run;
 use crate::lab::results::statistics::milliseconds;
 use crate::protocol::model::config::Durability;
 use crate::server::rpc::probe::{Command, Outcome, Syncs};
@@ -65,20 +65,20 @@ impl Disks {
     /// acknowledgement, unless recorded writes show their share. The warning names a disk that is twice as slow as the
     /// median one.
     pub(super) fn record_in(&self, run: &mut Run, names: &[String]) {
-        run.detail.measures.sync_ms = self.median_ms(|_| true);
-        let (awaited_sync_ms, syncs_per_write) = match run.result.consistency {
-            Consistency::Strong => (run.detail.measures.sync_ms, SYNCS_PER_STRONG_WRITE),
+        run.measures.sync_ms = self.median_ms(|_| true);
+        let (awaited_sync_ms, syncs_per_write) = match run.consistency {
+            Consistency::Strong => (run.measures.sync_ms, SYNCS_PER_STRONG_WRITE),
             // In eventual mode, writes wait for syncs only at peers with `--durability always`.
             Consistency::Eventual => {
                 (self.median_ms(|syncs| syncs.is_always), SYNCS_PER_EVENTUAL_WRITE)
             }
         };
-        let is_explained =
-            run.result.consistency == Consistency::Strong
-                && run.detail.explanation.as_ref().is_some_and(|it| {
-                    it.account.as_ref().is_some_and(|it| it.ms_of(Part::Disk) > 0.0)
-                });
-        if let Some((sync_ms, ack_ms)) = awaited_sync_ms.zip(run.result.ack_ms.p50)
+        let is_explained = run.consistency == Consistency::Strong
+            && run
+                .explanation
+                .as_ref()
+                .is_some_and(|it| it.account.as_ref().is_some_and(|it| it.ms_of(Part::Disk) > 0.0));
+        if let Some((sync_ms, ack_ms)) = awaited_sync_ms.zip(run.ack_ms.p50)
             && sync_ms >= SLOW_SYNC_MS
             && syncs_per_write * sync_ms >= ack_ms / 2.0
             && !is_explained
@@ -87,7 +87,7 @@ impl Disks {
             let slowest =
                 slowest.map(|(ms, peer)| format!(", and of {} ms at {}", short(ms), names[peer]));
             // An eventual write is pushed before its sync, so the disk delays only its acknowledgement.
-            let (what, remedy) = match run.result.consistency {
+            let (what, remedy) = match run.consistency {
                 Consistency::Strong => (
                     "the times",
                     "a separate test cluster with --durability none and --secret-file leaves it out",
@@ -97,7 +97,7 @@ impl Disks {
                     "with --durability interval they do not, but a crash can lose them",
                 ),
             };
-            run.detail.findings.push(format!(
+            run.findings.push(format!(
                 "the disk decides {what}: writes wait for syncs of {} ms each{}; {remedy}",
                 short(sync_ms),
                 slowest.unwrap_or_default()
@@ -130,7 +130,7 @@ mod tests {
 
     use super::*;
     use crate::lab::results::note::NoteKind;
-    use crate::lab::results::result::tests::sample_run;
+    use crate::lab::results::run::tests::sample_run;
     use crate::lab::summary::row::Row;
 
     /// Returns three peers that each made 10 syncs of the given length. Before the run each made 5 syncs of a second,
@@ -167,17 +167,13 @@ mod tests {
             (Eventual, true, slow, 33.0, Some(22.0), true),
             (Eventual, true, slow, 89.0, Some(22.0), false),
         ] {
-            let mut run = Run::from(sample_run(0, 1));
-            (run.result.consistency, run.result.ack_ms.p50) = (mode, Some(ack_ms));
-            run.detail.clock_error_ms = Some(0.1);
+            let mut run = sample_run(0, 1);
+            (run.consistency, run.ack_ms.p50) = (mode, Some(ack_ms));
+            run.clock_error_ms = Some(0.1);
             disks(micros, is_always).record_in(&mut run, &names());
-            let totals = Row::group(&[run]).remove(0).totals;
-            let caveat = totals.caveats.iter().find(|it| it.kind == NoteKind::SlowDisk);
-            assert_eq!(
-                (totals.measures.sync_ms, caveat.is_some()),
-                (sync_ms, is_blamed),
-                "{ack_ms}"
-            );
+            let row = Row::group(&[run]).remove(0);
+            let caveat = row.caveats.iter().find(|it| it.kind == NoteKind::SlowDisk);
+            assert_eq!((row.measures.sync_ms, caveat.is_some()), (sync_ms, is_blamed), "{ack_ms}");
             assert!(caveat.is_none_or(|it| it.text.contains("22.0 ms")), "{caveat:?}");
         }
     }
@@ -185,10 +181,10 @@ mod tests {
     #[test]
     fn the_slowest_disk_is_named_only_if_it_stands_out() {
         for (slowest, is_named) in [(22_000, true), (5_100, false)] {
-            let mut run = Run::from(sample_run(0, 1));
-            (run.result.consistency, run.result.ack_ms.p50) = (Consistency::Strong, Some(20.0));
+            let mut run = sample_run(0, 1);
+            (run.consistency, run.ack_ms.p50) = (Consistency::Strong, Some(20.0));
             disks([5_000, slowest, 4_000], false).record_in(&mut run, &names());
-            assert_eq!(run.detail.findings[0].contains("at bob"), is_named);
+            assert_eq!(run.findings[0].contains("at bob"), is_named);
         }
     }
 }

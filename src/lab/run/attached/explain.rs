@@ -73,8 +73,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         }));
         steps.sort_by_key(|(_, step)| step.at);
         self.session.request_all(|_| Command::Trace(trace_time(self.point))).await?;
-        let (before, value_bytes) =
-            (offsets.clone(), self.point.config.value_bytes.max(VALUE_HEAD_BYTES));
+        let (before, value_bytes) = (offsets.clone(), self.point.value_bytes.max(VALUE_HEAD_BYTES));
         let phase = self.run_phase(&steps, value_bytes, offsets, &Control::default()).await?;
         evidence.peers = self.finish_observing(phase.start, [&before, offsets]).await?;
         let acks = Vec::from_iter(phase.records.values().flat_map(|it| &it.acked));

@@ -12,7 +12,7 @@ use super::session::{ByPeer, COORDINATOR};
 use crate::lab::plan::point::Point;
 use crate::lab::results::faults::{Machine, TimedRead};
 use crate::lab::results::record::{History, Trace};
-use crate::lab::results::result::rounded;
+use crate::lab::results::statistics::rounded;
 use crate::net::Silence;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Stamp;
@@ -37,7 +37,7 @@ pub(super) fn side_to_cut(peers: &[usize]) -> Vec<usize> {
 pub(super) fn terms(point: &Point, peer: usize, cut_off: &[usize], ids: &[NodeId]) -> OutageTerms {
     let cut_peers = cut_off.iter().filter(|_| !cut_off.contains(&peer)).map(|it| ids[*it]);
     OutageTerms {
-        length: point.config.issuing() + OUTAGE_MAX + point.config.deadline,
+        length: point.issuing() + OUTAGE_MAX + point.deadline,
         cut_peers: cut_peers.collect(),
         cut_period: CUT_PERIOD,
     }

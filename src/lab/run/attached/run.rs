@@ -28,14 +28,12 @@ use crate::lab::plan::read_at::ReadAt;
 use crate::lab::plan::workload::PlannedWrite;
 use crate::lab::results::explanation::Evidence;
 use crate::lab::results::faults::TimedRead;
-use crate::lab::results::finished::Run;
 use crate::lab::results::record::{
-    DeliveryHop, History, Measured, NodeEnd, Observed, ReachedBy, Recorder,
+    Costs, DeliveryHop, History, Measured, NodeEnd, Observed, ReachedBy, Recorder,
 };
-use crate::lab::results::result::Costs;
-use crate::lab::results::result::rounded;
+use crate::lab::results::run::Run;
 use crate::lab::results::staleness::Read;
-use crate::lab::results::statistics::Samples;
+use crate::lab::results::statistics::{Samples, rounded};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::id::ShardId;
 use crate::protocol::model::stamp::Stamp;
@@ -115,8 +113,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         let offsets_before = offsets.clone();
         let (live_at_start, node_names) = (self.session.live_peers(), self.session.names());
         let (plan, mut steps) = self.plan_writes(&live_at_start, run);
-        let (seed, mut value_bytes) =
-            (self.point.config.run_seed(run), self.point.config.value_bytes);
+        let (seed, mut value_bytes) = (self.point.run_seed(run), self.point.value_bytes);
         if self.point.cuts_network {
             (steps, value_bytes) =
                 (outage::with_reads(&steps, seed), value_bytes.max(VALUE_HEAD_BYTES));
@@ -147,8 +144,8 @@ impl<R: MemberRpc> Runner<'_, R> {
             .unwrap_or_else(|| recorder.finish(&final_states))
             .converge_from_issue
             .percentile(90);
-        let read_window = (2 * convergence_p90.unwrap_or(self.point.config.interval))
-            .min(self.point.config.deadline);
+        let read_window =
+            (2 * convergence_p90.unwrap_or(self.point.interval)).min(self.point.deadline);
         let (point, read_at) = (self.point, self.point.conditions.read_at);
         // Without `--read-at`, an unpartitioned cluster in eventual mode needs no read phase, because the arrival times
         // already show which reads would be stale. Nor does a run with an outage have one.
@@ -159,7 +156,7 @@ impl<R: MemberRpc> Runner<'_, R> {
             let snapshots = self.session.snapshots(&self.session.live_peers()).await?;
             read_phase_steps = self.plan_reads(&steps, &load, &snapshots, read_window, seed);
             // A read recognizes its write by the beginning of the value.
-            let value_bytes = point.config.value_bytes.max(VALUE_HEAD_BYTES);
+            let value_bytes = point.value_bytes.max(VALUE_HEAD_BYTES);
             read_phase =
                 self.run_phase(&read_phase_steps, value_bytes, &mut offsets, control).await?;
         }
@@ -182,7 +179,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         }
         // The reported cluster size excludes peers that have dropped out, unless their failure is the experiment.
         let mut point = point.clone();
-        point.configuration.nodes = if point.has_attached_outage() {
+        point.nodes = if point.has_attached_outage() {
             live_at_start.len()
         } else {
             self.session.live_peers().len()
@@ -206,7 +203,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         if let Some((pings, peers)) = evidence.filter(|(_, it)| it.len() == live_at_start.len()) {
             let first_primary = first_primary.filter(|_| self.layout.is_none());
             let evidence = Evidence {
-                run: &run.result,
+                run: &run,
                 is_sharded: self.layout.is_some(),
                 history: &history,
                 first_primary: first_primary.map(|peer| self.session.names().swap_remove(peer)),
@@ -214,7 +211,7 @@ impl<R: MemberRpc> Runner<'_, R> {
                 clock_error: load.clock_error,
                 pings,
             };
-            run.detail.explanation = Box::pin(self.explain(evidence, &mut offsets)).await?;
+            run.explanation = Box::pin(self.explain(evidence, &mut offsets)).await?;
         }
         let load = Load {
             started_at: load.started_at.unwrap_or_else(Instant::now),
@@ -232,7 +229,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         live_peers: &[usize],
         run: usize,
     ) -> (Vec<PlannedWrite>, Vec<(usize, Step)>) {
-        let mut plan = self.point.config.workload(live_peers.len(), run).plan();
+        let mut plan = self.point.workload(live_peers.len(), run).plan();
         let mut steps = Vec::new();
         for write in &mut plan {
             write.node = live_peers[write.node];
@@ -275,9 +272,7 @@ impl<R: MemberRpc> Runner<'_, R> {
             {
                 recorder.acked(*write, *stamp, *at);
             }
-            for (key, stamp, at) in
-                records.seen.iter().filter(|(key, ..)| *key < self.point.config.keys)
-            {
+            for (key, stamp, at) in records.seen.iter().filter(|(key, ..)| *key < self.point.keys) {
                 recorder.seen(*peer, *key, *stamp, *at);
             }
             for (write, at) in load.arrivals.arrival_times.get(peer).into_iter().flatten() {
@@ -318,7 +313,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         }
         let unanswered_count = issued_count.saturating_sub(latencies.len());
         let times = Samples::new(latencies, unanswered_count).summary();
-        let measures = &mut run.detail.measures;
+        let measures = &mut run.measures;
         (measures.read_p50_ms, measures.read_p99_ms) = (times.p50, times.p99);
         (measures.reads, measures.reads_unanswered) = (Some(issued_count), Some(unanswered_count));
         measures.messages_per_operation =
@@ -330,7 +325,7 @@ impl<R: MemberRpc> Runner<'_, R> {
     pub(super) async fn has_reader(&self) -> Result<bool, AttachError> {
         let snapshots = self.session.snapshots(&self.session.live_peers()).await?;
         Ok((0..READ_KEYS)
-            .any(|key| !self.eligible_readers(&snapshots, self.point.config.keys + key).is_empty()))
+            .any(|key| !self.eligible_readers(&snapshots, self.point.keys + key).is_empty()))
     }
 
     /// Returns the peers that have the role of `--read-at` in the key's shard, or all peers without that flag.
@@ -360,9 +355,8 @@ impl<R: MemberRpc> Runner<'_, R> {
 
     /// Evaluates each shard on the peers that serve it, and combines the results.
     fn evaluate_shards(&self, layout: Layout, recorder: &Recorder, load: &Phase) -> Measured {
-        let shard_of_key: Vec<_> = (0..self.point.config.keys)
-            .map(|key| layout.shard_of(&self.session.probe_key(key)))
-            .collect();
+        let shard_of_key: Vec<_> =
+            (0..self.point.keys).map(|key| layout.shard_of(&self.session.probe_key(key))).collect();
         let evaluate = |shard: ShardId| {
             let final_state = |peer| {
                 let records = load.records.get(&peer)?;
@@ -403,7 +397,7 @@ impl<R: MemberRpc> Runner<'_, R> {
             };
             let write_latency = acked_at.saturating_sub(*issued_at);
             // The fresh keys are numbered after those of the load.
-            let write = Step { key: self.point.config.keys + step.write, ..*step };
+            let write = Step { key: self.point.keys + step.write, ..*step };
             steps.push((*writer, write));
             let mut readers = self.eligible_readers(snapshots, write.key);
             if readers.len() > 1 {
@@ -470,7 +464,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         let end = started_at + steps.last().map(|(_, step)| step.at).unwrap_or_default();
         self.await_end(end, control).await?;
 
-        let deadline = Instant::now() + self.point.config.deadline;
+        let deadline = Instant::now() + self.point.deadline;
         let mut traffic = self.await_convergence(deadline).await?;
         let mut arrivals = DotArrivals::default();
         let has_reads = steps.iter().any(|(_, step)| step.is_read);
@@ -589,7 +583,7 @@ impl<R: MemberRpc> Runner<'_, R> {
     async fn collect_writes(&self) -> Result<Writes, AttachError> {
         let (mut all, peers) = (Writes::default(), self.session.live_peers());
         let outcomes =
-            self.request_in_batches(&peers, self.point.config.writes, |_| Command::Writes).await?;
+            self.request_in_batches(&peers, self.point.writes, |_| Command::Writes).await?;
         for outcome in outcomes.into_values() {
             if let Outcome::Writes(Writes { own, losers }) = outcome {
                 all.own.extend(own);
@@ -622,7 +616,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         let entries_per_step = 1 + usize::from(self.variation.is_some());
         let (peers, entries_per_peer) = (
             self.session.live_peers(),
-            entries_per_step * step_count.max(self.point.config.keys + READ_KEYS),
+            entries_per_step * step_count.max(self.point.keys + READ_KEYS),
         );
         let outcomes =
             self.request_in_batches(&peers, entries_per_peer, |_| Command::Collect).await?;

@@ -14,11 +14,10 @@ use super::session::{ByPeer, COORDINATOR, POLL_INTERVAL, Session};
 use super::{AttachError, MemberRpc};
 use crate::lab::plan::point::Point;
 use crate::lab::results::faults::{FaultTimeline, Machine};
-use crate::lab::results::finished::Dropout;
 use crate::lab::results::record::Trace;
-use crate::lab::results::result::RunResult;
-use crate::lab::results::result::rounded;
-use crate::lab::results::statistics::milliseconds;
+use crate::lab::results::run::Dropout;
+use crate::lab::results::run::Run;
+use crate::lab::results::statistics::{milliseconds, rounded};
 use crate::lock::Mutex;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
@@ -148,7 +147,7 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 "unplug or stop one machine other than {coordinator}, and bring it back 5 s later"
             ),
         };
-        let seconds = point.config.issuing().as_secs();
+        let seconds = point.issuing().as_secs();
         format!(
             "Now {action}. {primary_hint} The writes go on for {seconds} s, or until all have caught up."
         )
@@ -282,7 +281,7 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
         }
     }
 
-    pub(super) fn timeline(&self, point: &Point, load: &Load, result: &RunResult) -> FaultTimeline {
+    pub(super) fn timeline(&self, point: &Point, load: &Load, result: &Run) -> FaultTimeline {
         let (history, seconds, live) =
             (&load.history, rounded(result.seconds), self.session.live_peers());
         let time = |at: Instant| {

@@ -6,7 +6,7 @@
 
 use super::{HUB_CANDIDATES, LinkTest};
 use crate::lab::results::network::{Member, median};
-use crate::lab::results::result::rounded;
+use crate::lab::results::statistics::rounded;
 use crate::lab::run::attached::{AttachError, MemberRpc};
 use crate::protocol::model::id::NodeId;
 

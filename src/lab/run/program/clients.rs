@@ -14,8 +14,8 @@ use super::readings::Readings;
 use super::requests::{Request, Requests, is_error};
 use crate::lab::plan::point::Point;
 use crate::lab::plan::workload::PlannedWrite;
-use crate::lab::results::finished::Run;
-use crate::lab::results::result::Costs;
+use crate::lab::results::record::Costs;
+use crate::lab::results::run::Run;
 use crate::lab::results::saturation::LoadMeter;
 
 /// The pause between two polls of a node is this times the cluster size, so that the total rate of polls does not grow
@@ -90,11 +90,11 @@ impl<'a> Clients<'a> {
         run_index: usize,
         network: Network<'a>,
     ) -> Result<Run, Failure> {
-        let (nodes, graph) = (point.configuration.nodes, point.graph());
-        let mut plan = point.config.workload(nodes, run_index).plan();
+        let (nodes, graph) = (point.nodes, point.graph());
+        let mut plan = point.workload(nodes, run_index).plan();
         // A broadcast value is never overwritten, so each write is recorded under a key of its own.
         plan.iter_mut().for_each(|write| write.key = write.index);
-        let timeout = point.config.deadline.max(TIMEOUT_MIN);
+        let timeout = point.deadline.max(TIMEOUT_MIN);
         let mut clients = Self {
             point,
             requests: Requests::set_up(network, graph.as_ref(), timeout, REMEDY).await?,
@@ -103,7 +103,7 @@ impl<'a> Clients<'a> {
             load_delay: Duration::ZERO,
         };
         let meter = LoadMeter::start();
-        clients.requests.network.start_load(&point.configuration.profile);
+        clients.requests.network.start_load(&point.profile);
         clients.apply_load(&plan).await?;
         let (end, cpu_load) = (clients.now(), meter.read());
         let costs = Costs { seconds: end.as_secs_f64(), ..clients.requests.network.costs };
@@ -118,13 +118,13 @@ impl<'a> Clients<'a> {
                 .await?;
         }
         let mut run = clients.readings.into_run(point, run_index, costs);
-        run.detail.busy_percent = cpu_load.map(|it| it.busy_percent);
+        run.busy_percent = cpu_load.map(|it| it.busy_percent);
         // Times by distance in the graph are meaningless if the program ignored the topology.
         if graph.is_some_and(|graph| !clients.requests.network.respects_topology(&graph)) {
-            (run.detail.measures.hops_p50_ms, run.detail.measures.hops_max_ms) = (None, None);
+            (run.measures.hops_p50_ms, run.measures.hops_max_ms) = (None, None);
         }
         if !clients.load_delay.is_zero() {
-            run.detail.findings.push(format!(
+            run.findings.push(format!(
                 "in run {}, its nodes were overloaded, and the load waited {:.2} s for them; lower --rate or --nodes",
                 run_index + 1,
                 clients.load_delay.as_secs_f64()
@@ -164,7 +164,7 @@ impl<'a> Clients<'a> {
             let body = json!({ "message": write.index });
             self.requests.send(Purpose::Broadcast(write.index), "broadcast", write.node, body);
         }
-        let end = self.now() + self.point.config.deadline;
+        let end = self.now() + self.point.deadline;
         while self.now() < end
             && (self.awaits_acks() || self.readings.missing_writes().next().is_some())
         {
@@ -228,8 +228,8 @@ impl<'a> Clients<'a> {
             Purpose::Broadcast(write) => {
                 request.check_reply_type(reply)?;
                 self.readings.record_ack(write, now);
-                let is_followed_by_read = nodes > 1
-                    && write.is_multiple_of(self.point.config.writes.div_ceil(READS_AFTER_ACK));
+                let is_followed_by_read =
+                    nodes > 1 && write.is_multiple_of(self.point.writes.div_ceil(READS_AFTER_ACK));
                 if is_followed_by_read {
                     let other =
                         (node + fastrand::Rng::with_seed(write as u64).usize(1..nodes)) % nodes;

@@ -22,7 +22,7 @@ mod requests;
 use crate::lab::plan::challenge::Challenge;
 use crate::lab::plan::point::Point;
 use crate::lab::results::challenge::{Grade, History};
-use crate::lab::results::finished::Run;
+use crate::lab::results::run::Run;
 use crate::protocol::profile::topology::Topology;
 use clients::Clients;
 use network::Network;
@@ -34,11 +34,9 @@ const LINE_BYTES_PER_WRITE: usize = 32;
 
 /// Performs run number `run`. Dropping the future kills the processes.
 pub(crate) async fn measure(program: &str, point: &Point, run: usize) -> Result<Run, String> {
-    // `configuration` has the cluster's size and network, and `config` the workload.
-    let (nodes, config) = (point.configuration.nodes, &point.config);
-    let mut processes = start_processes(program, nodes, config.writes)?;
-    match Clients::run(point, run, Network::new(&mut processes, nodes, config.run_seed(run))).await
-    {
+    let nodes = point.nodes;
+    let mut processes = start_processes(program, nodes, point.writes)?;
+    match Clients::run(point, run, Network::new(&mut processes, nodes, point.run_seed(run))).await {
         Ok(run) => Ok(run),
         Err(failure) => Err(processes.explain(failure).await),
     }

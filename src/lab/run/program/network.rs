@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 
 use super::envelope;
 use super::processes::{Failure, Processes, excerpt};
-use crate::lab::results::result::Costs;
+use crate::lab::results::record::Costs;
 use crate::protocol::profile::topology::Graph;
 use crate::protocol::profile::{Fate, LinkState, Profile, SharedBottlenecks};
 

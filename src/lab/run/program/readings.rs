@@ -12,10 +12,10 @@ use super::processes::excerpt;
 use super::requests::write_number;
 use crate::lab::plan::point::Point;
 use crate::lab::plan::workload::PlannedWrite;
-use crate::lab::results::finished::Run;
-use crate::lab::results::record::{NodeEnd, Observed, Recorder};
-use crate::lab::results::result::{Costs, Verdict};
+use crate::lab::results::record::{Costs, NodeEnd, Observed, Recorder};
+use crate::lab::results::run::Run;
 use crate::lab::results::staleness::Read;
+use crate::lab::results::verdict::Verdict;
 use crate::lab::run::outside::PLACEHOLDER_STAMP;
 use crate::text::counted;
 
@@ -155,15 +155,14 @@ impl Readings {
             ..Observed::default()
         };
         let mut run = Run::new(point, run_index, &self.recorder, observed);
-        run.detail.measures.record_resolution(self.timing_errors);
-        run.detail.findings = problem_messages
+        run.measures.record_resolution(self.timing_errors);
+        run.findings = problem_messages
             .iter()
             .map(|message| format!("in run {}, {message}", run_index + 1))
             .collect();
-        run.result.diverged =
-            self.nodes.iter().filter(|it| it.first_invented_value.is_some()).count();
-        if run.result.diverged > 0 {
-            run.result.verdict = run.result.verdict.max(Verdict::Diverged);
+        run.diverged = self.nodes.iter().filter(|it| it.first_invented_value.is_some()).count();
+        if run.diverged > 0 {
+            run.verdict = run.verdict.max(Verdict::Diverged);
         }
         run
     }

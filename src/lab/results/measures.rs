@@ -12,19 +12,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::lab::plan::config::Configuration;
+use crate::lab::plan::mix::YCSB_RANKS;
 use crate::lab::plan::point::Point;
 use crate::lab::results::record::{History, Observed};
-use crate::lab::results::result::rounded;
-use crate::lab::results::statistics::{Samples, Spread, milliseconds};
+use crate::lab::results::statistics::{Samples, Spread, milliseconds, rounded};
 use crate::lab::results::theory;
 use crate::protocol::gossip::overlay::Carrier;
 
 /// The most writes of a run whose rumors are evaluated, because replicas record a limited number of arrivals.
 const RUMORS_MAX: usize = 5_000;
 
-/// A run's optional measurements. `None` means not measured, or that the percentile falls on an operation that never
-/// finished.
+/// The optional measurements of a run, or of all runs of a row. `None` means not measured, or that the percentile falls
+/// on an operation that never finished.
+///
+/// To add one, declare it last and give it a rule in `combine`. JSON then has it in each run and row, and CSV in a new
+/// last column.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::lab) struct Measures {
@@ -108,7 +110,7 @@ pub(super) fn slowest_downlink_mbit(
     history: &History,
     observed: &Observed,
 ) -> Option<f64> {
-    let downlinks = &point.configuration.profile.downlinks;
+    let downlinks = &point.profile.downlinks;
     let mut rates =
         Vec::from_iter(history.arrivals_by_node.iter().filter_map(|(node, _)| {
             Some((downlinks.rate(observed.profile_number(*node))?, *node))
@@ -139,11 +141,11 @@ impl Measures {
         let (mut measures, graph) = (Self::default(), point.graph());
         // The theoretical values assume that every node holds every key, and that nothing fails.
         let fits_theory = !is_sharded && !point.has_disruptions();
-        let latency = point.configuration.profile.common_latency();
+        let latency = point.profile.common_latency();
         measures.latency_ms =
             latency.filter(|_| fits_theory && point.conditions.store.is_none()).map(milliseconds);
         measures.record_medium_load(point, observed);
-        measures.zipf_ranks = point.zipf_ranks;
+        measures.zipf_ranks = point.conditions.has_readers().then_some(YCSB_RANKS);
         measures.record_port_rate(point, history, observed);
         if let Some(k) = point.conditions.rumor {
             measures.record_rumors(history, observed);
@@ -151,7 +153,7 @@ impl Measures {
             measures.rumor_theory_percent = (fits_theory && graph.is_none()).then_some(theory);
         } else if let Some((graph, latency)) = graph.zip(latency)
             && fits_theory
-            && point.configuration.spreading.eager
+            && point.spreading.eager
             && observed.clock_error.is_none()
         {
             // A push floods the graph, so theory expects one link latency per hop to the farthest node. That does not
@@ -172,9 +174,9 @@ impl Measures {
 
     /// Records how much of a shared medium's capacity the run used.
     fn record_medium_load(&mut self, point: &Point, observed: &Observed) {
-        let Configuration { profile, nodes, .. } = &point.configuration;
+        let Point { profile, nodes, .. } = point;
         let (crossings, seconds) =
-            (profile.mean_crossings(*nodes), point.config.issuing().as_secs_f64().max(1.0));
+            (profile.mean_crossings(*nodes), point.issuing().as_secs_f64().max(1.0));
         self.medium_percent = profile.medium.filter(|_| crossings > 0.0).map(|rate| {
             (100.0 * crossings * observed.costs.bytes as f64 / (rate.get() as f64 * seconds))
                 .round()
@@ -183,7 +185,7 @@ impl Measures {
 
     /// Records the median rate of the writers' ports, or the lowest rate of any port if that median is unlimited.
     fn record_port_rate(&mut self, point: &Point, history: &History, observed: &Observed) {
-        let ports = &point.configuration.profile.ports;
+        let ports = &point.profile.ports;
         let mut rates = Vec::from_iter(
             history.writes.iter().map(|it| ports.rate(observed.profile_number(it.planned.node))),
         );
@@ -260,6 +262,7 @@ impl Measures {
         let sum = |count: fn(&Self) -> Option<usize>| {
             runs.iter().filter_map(count).reduce(usize::saturating_add)
         };
+        let first = runs.first().copied().unwrap_or_default();
         Self {
             reads: sum(|it| it.reads),
             reads_unanswered: sum(|it| it.reads_unanswered),
@@ -281,7 +284,12 @@ impl Measures {
             delay_measured_ms: median(|it| it.delay_measured_ms),
             sync_ms: median(|it| it.sync_ms),
             medium_percent: median(|it| it.medium_percent),
-            ..runs.first().copied().unwrap_or_default()
+            rumor_theory_percent: first.rumor_theory_percent,
+            latency_ms: first.latency_ms,
+            port_mbit: first.port_mbit,
+            writer_port_unlimited: first.writer_port_unlimited,
+            zipf_ranks: first.zipf_ranks,
+            voters: first.voters,
         }
     }
 }
