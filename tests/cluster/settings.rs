@@ -86,7 +86,10 @@ fn assert_doctor_agrees(home: &Home, folder: &str, flags: &str, starts: bool) {
     assert_eq!(failure.is_none(), starts, "{flags}: {}{}", doctor.stdout, doctor.stderr);
     let node = format!("node --discovery off {flags}");
     if starts {
-        drop(home.start(folder, &node));
+        // The node records its secret shortly after its banner, and later checks read that.
+        let (_running, data) =
+            (home.start(folder, &node), home.folder(folder).join("quorumor-data"));
+        eventually("its record", || data.join("cluster.blob").exists().then_some(()));
     } else {
         assert_eq!(doctor.status.code(), Some(1), "{flags}");
         assert!(!finish(&mut home.command(folder, &node)).status.success(), "{flags}");
