@@ -100,7 +100,7 @@ async fn explain_run(
 ) -> Option<Explanation> {
     let has_one_primary = point.is_strong() && point.layout().is_none();
     let mut evidence = Evidence {
-        run: &run,
+        run,
         is_sharded: point.layout().is_some(),
         history: &run_state.recorder.history_at(testbed.running().into_iter()),
         first_primary: has_one_primary.then(|| load.names[load.profile_indexes[0]].clone()),
