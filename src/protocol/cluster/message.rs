@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::reply::Reply;
 use crate::msgpack;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::{Dot, Epoch};
@@ -33,7 +32,7 @@ pub(crate) enum Message {
     /// outcome as unknown; see `route`.
     Batch(Batch),
     /// Answers to some calls of the batch with this id. Each comes with its call's index in the batch.
-    Replies { batch: u64, replies: Vec<(u32, Reply)> },
+    Replies { batch: u64, replies: Vec<(u32, Relayed)> },
     /// Nothing of the batch was or will be executed here.
     Declined { batch: u64, why: Decline },
     /// Asks the receiver to confirm that it has durably stored the writes in `vector`. A move needs this before a new
@@ -176,7 +175,7 @@ impl Message {
     pub(crate) fn after_failed_sync(self, failure: Failure) -> Option<Self> {
         match self {
             Self::Replies { batch, mut replies } => {
-                let reply = || Reply::from(Relayed::from(Outcome::failed(failure.clone())));
+                let reply = || Relayed::from(Outcome::failed(failure.clone()));
                 replies.iter_mut().for_each(|(_, it)| *it = reply());
                 Some(Self::Replies { batch, replies })
             }

@@ -17,7 +17,7 @@
 //!   problems, derived from the overview and the reports.
 //! - `readiness`, `departure`, `switching`: whether a node is ready, may leave, or may switch the mode.
 //! - `recovery`: the plan for each shard after nodes are permanently lost.
-//! - `message`: the messages between nodes for routing and moves. `reply`: the reply to one routed call.
+//! - `message`: the messages between nodes for routing and moves.
 //!
 //! # Invariants
 //! - A move deletes a replica only after every serving replica has confirmed a durable copy of its writes.
@@ -39,7 +39,6 @@ pub(crate) mod planner;
 pub(crate) mod readiness;
 pub(crate) mod recovery;
 pub(crate) mod replica;
-pub(crate) mod reply;
 pub(crate) mod report;
 pub(crate) mod route;
 mod service;

@@ -40,7 +40,6 @@ use std::time::Duration;
 
 use self::hedge::Hedge;
 use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
-use super::reply::Reply;
 use super::table::Placement;
 use crate::protocol::command::task::Task;
 use crate::protocol::model::estimate::is_clearly_longer;
@@ -54,6 +53,7 @@ use crate::protocol::strong::requests::{HELD_TIMEOUT, ROUND_TRIPS_MAX};
 use crate::protocol::transfer::{LARGE_BYTES, ShardTransfers, Transfers};
 use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
+use crate::protocol::wire::relayed::Relayed;
 use crate::protocol::wire::ticket::{Issuer, Ticket};
 
 /// How long the route searches for a replica that accepts a batch.
@@ -251,14 +251,14 @@ impl<T> PendingBatch<T> {
     /// Processes the reply to call `index`. If that finishes the call, returns its requester and the reply for the
     /// client. Returns `None` if the call was already answered, will be sent again, or still waits for the other
     /// replica of a hedged batch.
-    fn resolve_call(&mut self, from: NodeId, index: u32, reply: Reply) -> Option<(T, Reply)> {
+    fn resolve_call(&mut self, from: NodeId, index: u32, reply: Relayed) -> Option<(T, Relayed)> {
         let mut reply = self.final_reply(from, index, reply)?;
         if !reply.is_executed() && self.calls[index as usize].ticket.is_some() {
             // This replica has not executed the write, but if the write is in doubt, another replica may have. Only
             // `TicketExpired` proves that none has.
-            if self.is_in_doubt && reply != Reply::TicketExpired {
-                reply = Reply::Refused(Refusal::Unknown);
-            } else if matches!(reply, Reply::TicketUnused | Reply::TicketExpired) {
+            if self.is_in_doubt && reply != Relayed::TicketExpired {
+                reply = Relayed::Refused(Refusal::Unknown);
+            } else if matches!(reply, Relayed::TicketUnused | Relayed::TicketExpired) {
                 self.returned_count += 1;
                 return None;
             }
@@ -296,13 +296,13 @@ impl<T> PendingBatch<T> {
     /// Keeps a client's reads from going back in time when both replicas of a hedged batch answer. If replica A has
     /// answered the first read of a run, replica B might answer the second from an older state. So only the replica
     /// that answered first may answer the rest of the run, and the other's replies are turned into refusals.
-    fn enforce_read_order(&mut self, from: NodeId, index: u32, reply: Reply) -> Reply {
+    fn enforce_read_order(&mut self, from: NodeId, index: u32, reply: Relayed) -> Relayed {
         let call = self.calls.get(index as usize).filter(|it| it.kind == CallKind::Read);
         let Some(call) = call.filter(|_| reply.is_executed()) else { return reply };
         let (first_replica, last_answered) =
             self.read_progress_by_run.entry(call.run).or_insert((from, index));
         if *first_replica != from {
-            return Reply::Refused(Refusal::NoQuorum);
+            return Relayed::Refused(Refusal::NoQuorum);
         }
         *last_answered = index.max(*last_answered);
         reply
@@ -489,18 +489,18 @@ impl<T> Route<T> {
         now: Time,
         from: NodeId,
         batch_id: u64,
-        replies: Vec<(u32, Reply)>,
+        replies: Vec<(u32, Relayed)>,
         out: &mut RouteOutput<T>,
     ) {
         let Some(mut pending) = self.take_pending(from, batch_id) else { return };
         let answers_whole_batch = replies.len() == pending.calls.len()
             && (pending.unanswered_count, pending.returned_count) == (replies.len(), 0);
         let are_all_refused_as =
-            |refusal| replies.iter().all(|(_, it)| *it == Reply::Refused(refusal));
+            |refusal| replies.iter().all(|(_, it)| *it == Relayed::Refused(refusal));
         // Whether the writes' outcome is still unknown after these replies, and every call is safe to repeat elsewhere.
         let stays_in_doubt = (pending.is_in_doubt || are_all_refused_as(Refusal::Unknown))
             && replies.iter().all(|(_, it)| {
-                !it.is_executed() && !matches!(it, Reply::TicketExpired | Reply::Void(_))
+                !it.is_executed() && !matches!(it, Relayed::TicketExpired | Relayed::Void(_))
             })
             && pending.calls.iter().all(is_repeatable);
         if answers_whole_batch && (are_all_refused_as(Refusal::NoQuorum) || stays_in_doubt) {
@@ -529,7 +529,7 @@ impl<T> Route<T> {
         let is_sole_reply = answers_whole_batch && pending.hedge.second_replica.is_none();
         for (index, reply) in replies {
             // A voided call counts as returned, and is sent again under the term that the reply carries.
-            if let Reply::Void(term) = reply
+            if let Relayed::Void(term) = reply
                 && pending.requesters.get(index as usize).is_some_and(Option::is_some)
             {
                 self.term = self.term.max(Some(term));
@@ -541,7 +541,7 @@ impl<T> Route<T> {
             let reply =
                 if is_sole_reply { reply } else { pending.enforce_read_order(from, index, reply) };
             if let Some((requester, reply)) = pending.resolve_call(from, index, reply) {
-                if reply == Reply::Refused(Refusal::Unknown) {
+                if reply == Relayed::Refused(Refusal::Unknown) {
                     self.end_term(pending.term);
                 }
                 out.outcomes.push((requester, self.record_outcome(now, from, reply)));
@@ -557,7 +557,7 @@ impl<T> Route<T> {
     }
 
     /// Converts a final reply to its outcome. If the call has written, records that `from` has that write.
-    fn record_outcome(&mut self, now: Time, from: NodeId, reply: Reply) -> Outcome {
+    fn record_outcome(&mut self, now: Time, from: NodeId, reply: Relayed) -> Outcome {
         let outcome = reply.into_outcome(self.shard);
         if let Some((stamp, dot)) = outcome.last_write() {
             self.record_write(now, from, stamp.epoch, dot);

@@ -22,8 +22,8 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::event::Submission;
+use crate::protocol::wire::relayed::Relayed;
 
-use super::reply::Reply;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
@@ -307,11 +307,11 @@ impl BatchExecutor {
             split::to_cluster_cursor(self.layout, shard.config().shard, &mut outcome);
         }
         let written = outcome.written.clone();
-        let mut reply = Reply::new(outcome);
+        let mut reply = Relayed::for_router(outcome);
         let bytes = reply.bytes();
         if bytes > REMOTE_REPLY_BYTES_MAX && caller.node != shard.config().node {
             let too_long = Outcome::failed(Failure::ReplyTooLong).with_writes(written);
-            reply = Reply::new(too_long);
+            reply = Relayed::for_router(too_long);
         }
         match outbox.last_mut() {
             Some(Outgoing { to, message: Message::Replies { batch, replies } })

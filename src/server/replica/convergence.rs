@@ -34,7 +34,6 @@ use super::Replica;
 use crate::lock::Mutex;
 use crate::net::{self, Alarm};
 use crate::protocol::cluster::message::{Batch, CallKind, Message as Routed, Outgoing};
-use crate::protocol::cluster::reply::Reply;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::roster::State;
 use crate::protocol::model::estimate::ACK_DELAY_MAX;
@@ -43,6 +42,7 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 use crate::protocol::wire::outcome::{Outcome, Token};
+use crate::protocol::wire::relayed::Relayed;
 use crate::server::host::Host;
 use crate::server::rpc::Sampling;
 use crate::server::rpc::member::NOT_ARRIVED;
@@ -226,14 +226,15 @@ impl Replica {
                 let write = Pending::Routed { sender: *sender, batch, call_index: *call };
                 let Some(issued_at) = samples.lock().take_pending(write) else { continue };
                 match reply {
-                    Reply::Executed { written: Some((_, dot)), .. } => {
+                    Relayed::Executed { written: Some((_, dot)), .. } => {
                         self.start_sample(shard, issued_at, *dot);
                     }
-                    Reply::Refused(_) | Reply::Waited(..) => self.record_refusal(shard),
-                    Reply::Executed { .. }
-                    | Reply::TicketUnused
-                    | Reply::TicketExpired
-                    | Reply::Void(_) => {}
+                    Relayed::Refused(_) | Relayed::Waited(..) => self.record_refusal(shard),
+                    Relayed::Executed { .. }
+                    | Relayed::Returned(_)
+                    | Relayed::TicketUnused
+                    | Relayed::TicketExpired
+                    | Relayed::Void(_) => {}
                 }
             }
         }

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use super::{PendingBatch, Route, RouteOutput, is_repeatable};
 use crate::protocol::cluster::message::{Call, Message, Outgoing};
-use crate::protocol::cluster::reply::Reply;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::transfer::{Kind, LARGE_BYTES};
 use crate::protocol::wire::outcome::Refusal;
+use crate::protocol::wire::relayed::Relayed;
 
 /// How long the silent replica gets no requests after the second replica has answered in its place. This is about the
 /// time until a dead link closes.
@@ -31,7 +31,7 @@ pub(super) struct Hedge {
     /// The second replica to which the batch was sent, if any.
     pub(super) second_replica: Option<NodeId>,
     /// The calls that only one of the two replicas has refused, by index, each with that replica and its reply.
-    refusals: BTreeMap<u32, (NodeId, Reply)>,
+    refusals: BTreeMap<u32, (NodeId, Relayed)>,
 }
 
 impl<T> PendingBatch<T> {
@@ -42,14 +42,19 @@ impl<T> PendingBatch<T> {
 
     /// Returns the reply if it is final for its call. Returns `None` for a call that is already answered, and for the
     /// first refusal of a hedged call, which is only recorded.
-    pub(super) fn final_reply(&mut self, from: NodeId, index: u32, reply: Reply) -> Option<Reply> {
+    pub(super) fn final_reply(
+        &mut self,
+        from: NodeId,
+        index: u32,
+        reply: Relayed,
+    ) -> Option<Relayed> {
         // An answered call has no requester any more.
         self.requesters.get(index as usize)?.as_ref()?;
         if reply.is_executed() || self.hedge.second_replica.is_none() {
             return Some(reply);
         }
         // `Unknown` means that this replica may have proposed the call, so the call may still take effect.
-        self.is_in_doubt |= reply == Reply::Refused(Refusal::Unknown);
+        self.is_in_doubt |= reply == Relayed::Refused(Refusal::Unknown);
         if self.hedge.refusals.remove(&index).is_some_and(|(refused_by, _)| refused_by != from) {
             return Some(reply);
         }
@@ -110,7 +115,7 @@ impl<T> Route<T> {
         now: Time,
         from: NodeId,
         pending: &PendingBatch<T>,
-        replies: &[(u32, Reply)],
+        replies: &[(u32, Relayed)],
     ) {
         let Some((first_replica, sent_at)) = pending.target else { return };
         if from != first_replica && replies.iter().any(|(_, it)| it.is_executed()) {

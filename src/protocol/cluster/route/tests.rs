@@ -18,7 +18,7 @@ use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 use crate::protocol::transfer::LinkProperties;
 
 const NOW: Time = Time::START;
-const DONE: Reply = Reply::Executed { answer: Answer::Ok, written: None };
+const DONE: Relayed = Relayed::Executed { answer: Answer::Ok, written: None };
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 
@@ -108,7 +108,7 @@ fn a_new_replica_waits_for_recent_writes_or_the_old_one_is_kept() {
         NOW,
         A,
         id,
-        vec![(0, Reply::Executed { answer: Answer::Ok, written })],
+        vec![(0, Relayed::Executed { answer: Answer::Ok, written })],
         &mut harness.out,
     );
     harness.place(&[B, A], &[A, B]);
@@ -154,7 +154,7 @@ fn strong_write_is_retried_with_its_ticket_and_stays_in_doubt() {
             && second.calls[1].ticket.is_some()
             && second.calls[1].ticket == first.calls[1].ticket
     );
-    let replies = vec![(0, DONE), (1, Reply::Waited(Refusal::Switching, Wait::LateWrites))];
+    let replies = vec![(0, DONE), (1, Relayed::Waited(Refusal::Switching, Wait::LateWrites))];
     harness.route.on_replies(NOW, B, second.id, replies, &mut harness.out);
     assert_eq!(
         harness.out.outcomes,
@@ -191,7 +191,7 @@ fn a_far_replica_does_not_delay_the_unknown_of_a_write() {
 #[test]
 fn write_with_an_unused_ticket_is_retried_after_earlier_writes() {
     let (mut harness, first) = strong_harness();
-    harness.route.on_replies(NOW, A, first.id, vec![(1, Reply::TicketUnused)], &mut harness.out);
+    harness.route.on_replies(NOW, A, first.id, vec![(1, Relayed::TicketUnused)], &mut harness.out);
     assert!(harness.out.messages.is_empty());
     harness.route.on_replies(NOW, A, first.id, vec![(0, DONE)], &mut harness.out);
     assert!(matches!(harness.take_sent().1.calls[..], [Call { ticket: None, .. }]));
@@ -234,13 +234,13 @@ fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
         assert_eq!((to, &second.calls[0].ticket), (B, &first.calls[0].ticket));
         let RouteHarness { route, out } = &mut harness;
         for (outcome, node) in outcomes.into_iter().zip(order) {
-            let mut reply = |it: Reply| {
+            let mut reply = |it: Relayed| {
                 route.on_replies(later, node, first.id, vec![(0, it.clone()), (1, it)], out)
             };
             match outcome {
                 "done" => reply(DONE),
-                "refused" => reply(Reply::Refused(Refusal::NoQuorum)),
-                "unknown" => reply(Reply::Refused(Refusal::Unknown)),
+                "refused" => reply(Relayed::Refused(Refusal::NoQuorum)),
+                "unknown" => reply(Relayed::Refused(Refusal::Unknown)),
                 "declined" => route.on_declined(later, node, first.id, Decline::Loading, out),
                 _ => route.on_link_down(later, node, out),
             }
@@ -253,7 +253,7 @@ fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
                 assert!(
                     !outcomes.contains(&"done") && batch.calls[0].ticket == first.calls[0].ticket
                 );
-                let refusals = [0, 1].map(|it| (it, Reply::Refused(Refusal::NoQuorum)));
+                let refusals = [0, 1].map(|it| (it, Relayed::Refused(Refusal::NoQuorum)));
                 route.on_replies(now, to, batch.id, refusals.into(), out);
             }
         }

@@ -59,7 +59,10 @@ impl Requests {
                 if let Some((_, received)) = self.received_numbers.get_mut(&peer) {
                     received.is_returning = true;
                 }
-                self.peer_outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
+                self.peer_outcomes
+                    .entry(peer)
+                    .or_default()
+                    .push((number, Relayed::Returned(Box::new(call))));
             }
             Requester::GivenUp => {}
             // Evictions are forwarded, as a non-voter has a memory limit too. Other internal calls are left to voters.
@@ -87,7 +90,10 @@ impl Requests {
                 .answer(requester, Outcome::failed(Failure::TermEnded(current_author.term)));
         };
         let call = Call { ticket: None, author: Some(current_author), ..call };
-        self.peer_outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
+        self.peer_outcomes
+            .entry(peer)
+            .or_default()
+            .push((number, Relayed::Returned(Box::new(call))));
     }
 
     /// Handles a repeated write whose ticket is from the strong epoch that has just ended, and returns `None`. Gives
@@ -284,7 +290,7 @@ impl Requests {
                 );
             } else {
                 self.terms.raise_own_term(cx.state, current_author.term);
-                self.keep_returned(number, request, call.clone());
+                self.keep_returned(number, request, (**call).clone());
             }
             return false;
         }
@@ -323,7 +329,7 @@ impl Requests {
             Relayed::Returned(call)
                 if cx.now.since(*self.all_returned_since.get_or_insert(cx.now)) < timeout =>
             {
-                self.keep_returned(number, &request, call);
+                self.keep_returned(number, &request, *call);
             }
             outcome => {
                 self.answer(request.requester, outcome.into_outcome(cx.state.config().shard))

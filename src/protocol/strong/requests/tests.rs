@@ -63,7 +63,7 @@ fn a_peers_requests_are_returned_until_it_acknowledges_the_return() {
     assert!(requests.admit(Time::START, Requester::Peer(peer, 2, Time::START), call(1)).is_none());
     assert_eq!(
         requests.peer_outcomes[&peer],
-        [1, 2].map(|number| (number, Relayed::Returned(call(1))))
+        [1, 2].map(|number| (number, Relayed::Returned(Box::new(call(1)))))
     );
     requests.stop_returning(peer);
     assert!(requests.admit(Time::START, Requester::Peer(peer, 3, Time::START), call(1)).is_some());
