@@ -13,9 +13,7 @@ use std::time::Duration;
 use quorumor::operation::Answer;
 use quorumor::protocol::config::Durability;
 use quorumor::protocol::profile::Link;
-use quorumor::sim::plan::{
-    Act, ClientRequest, DETECTION_DEFAULT, Delivery, Plan, Settings, StrongSettings, Wires,
-};
+use quorumor::sim::plan::{Act, ClientRequest, Plan, Settings, StrongSettings, Wires};
 use quorumor::sim::world::World;
 
 const NAMES: [&str; 3] = ["ada", "grace", "alan"];
@@ -54,25 +52,11 @@ fn flip_flop(nodes: usize, strong: Option<StrongSettings>) -> String {
             (at(60), get(1)),
         ]);
     }
-    let plan = Plan {
-        name: "flip-flop".to_owned(),
-        seed: 1,
-        nodes,
-        settings: Settings {
-            roster: true,
-            durability: Durability::Always,
-            strong,
-            ..Settings::default()
-        },
-        wires: Wires::Uniform(Arc::new(Link::default())),
-        delivery: Delivery::Reliable,
-        detection: DETECTION_DEFAULT,
-        encode: true,
-        warm_up: Duration::from_secs(5),
-        acts,
-        turns: Vec::new(),
-        faults_end: Duration::from_secs(1_000),
-    };
+    let settings =
+        Settings { roster: true, durability: Durability::Always, strong, ..Settings::default() };
+    let wires = Wires::Uniform(Arc::new(Link::default()));
+    let mut plan = Plan::without_acts("flip-flop", 1, nodes, settings, wires);
+    (plan.warm_up, plan.acts) = (Duration::from_secs(5), acts);
     let end = quorumor::protocol::time::Time::START + Duration::from_secs(100);
     let mut world = World::new(plan, false);
     let mut last = String::new();

@@ -145,7 +145,7 @@ impl World {
                 std::mem::replace(&mut self.nodes[node].believed_connections[peer], connection);
             // If the node has not noticed the loss of its previous connection, report that loss first.
             if previous != 0 {
-                let peer_down = Box::new(Happening::PeerDown { node, peer }.into());
+                let peer_down = Box::new(Happening::PeerDown { node, peer });
                 self.schedule.push(self.now, Scheduled::Postponed(peer_down));
             }
             self.schedule.push(self.now, Scheduled::PeerUp(to_u32(node), to_u32(peer)));

@@ -128,7 +128,7 @@ impl GuaranteeChecker {
         let resumed_machine = self
             .virtual_machine_resumes_at
             .take_if(|at| *at < now)
-            .and(world.setup.virtual_machine_node);
+            .and(world.plan.virtual_machine_node);
         let Some(node) = resumed_machine.or_else(|| world.random_responsive_node(None)) else {
             return;
         };
@@ -142,7 +142,7 @@ impl GuaranteeChecker {
         // followed by a pause.
         let (request_index, kind) = (self.requests.len(), world.network.rng().u8(..5));
         let kind = if resumed_machine.is_some() { 0 } else { kind };
-        if kind == 1 && world.setup.virtual_machine_node == Some(node) {
+        if kind == 1 && world.plan.virtual_machine_node == Some(node) {
             self.schedule_brief_pause(world, node);
         }
         let command = match kind {
@@ -222,8 +222,8 @@ impl GuaranteeChecker {
 
     /// Updates which nodes are isolated and which marks are pending. Fails `past` if a settled mark has appeared.
     fn check_marks(&mut self, world: &World) -> Result<(), CheckFailure> {
-        let wrong_clock_node = world.setup.wrong_clock.map(|(node, _)| node);
-        if let Some(node) = wrong_clock_node.or(world.setup.virtual_machine_node) {
+        let wrong_clock_node = world.plan.wrong_clock.map(|(node, _)| node);
+        if let Some(node) = wrong_clock_node.or(world.plan.virtual_machine_node) {
             self.lacks_clock_majority |= lock_replicas(world).any(|replica| {
                 replica.ledger().voter_set.len() < 3 && replica.is_voter(world.id(node))
             });
@@ -313,7 +313,7 @@ impl GuaranteeChecker {
         let deadline = replicas_with_lock
             .filter_map(|it| it.store().reader().deadline(LOCK_KEY.as_bytes()))
             .max();
-        let deadline_min = world.setup.true_wall(sent_at + ttl);
+        let deadline_min = world.plan.true_wall(sent_at + ttl);
         match deadline.filter(|deadline| *deadline < deadline_min) {
             Some(deadline) => {
                 let early_ms = deadline_min.0 - deadline.0;

@@ -61,27 +61,23 @@ pub enum Happening {
     },
     /// An action of the plan: an injected fault, a repair or an operator's command.
     Act(Act),
-}
-
-/// Any simulation event. [`Happening`] is the subset in the public API.
-#[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "nearly all events are of the large variant")]
-pub(super) enum SimEvent {
-    /// An event that the public API can express.
-    Plain(Happening),
     /// An encoded message of a partitioned cluster's routing layer (`protocol::cluster`) arrives.
     Routed {
+        /// The sender.
         from: usize,
+        /// The receiver.
         to: usize,
+        /// The message.
         frame: Arc<Vec<u8>>,
     },
+    /// A timer of a simulated client or operator fires. The world leaves it to its caller.
     Timer(Timer),
 }
 
 /// A timer of a simulated client or operator. When it fires, its owner takes its next action. The comments below name
 /// the modules of `sim` that own the timers.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Timer {
+pub enum Timer {
     /// The client of `streams`, which appends to a Redis stream.
     Stream,
     /// A client of `pipelines`, by its number.
@@ -96,34 +92,18 @@ pub(super) enum Timer {
     Order(u32),
 }
 
-impl SimEvent {
-    /// Returns the node that handles the event, or `None` for a timer or an act.
-    pub(super) fn node(&self) -> Option<usize> {
-        match self {
-            Self::Plain(happening) => happening.node(),
-            Self::Routed { to, .. } => Some(*to),
-            Self::Timer(_) => None,
-        }
-    }
-}
-
-impl From<Happening> for SimEvent {
-    fn from(happening: Happening) -> Self {
-        Self::Plain(happening)
-    }
-}
-
 impl Happening {
-    /// Returns the node that handles the event, or `None` for an action of the plan.
+    /// Returns the node that handles the event, or `None` for an action of the plan or a timer.
     pub fn node(&self) -> Option<usize> {
         match self {
             Self::Requests { node, .. }
             | Self::Message { to: node, .. }
+            | Self::Routed { to: node, .. }
             | Self::PeerUp { node, .. }
             | Self::PeerDown { node, .. }
             | Self::Synced { node, .. }
             | Self::Wake { node } => Some(*node),
-            Self::Act(_) => None,
+            Self::Act(_) | Self::Timer(_) => None,
         }
     }
 }

@@ -27,7 +27,6 @@ use super::defect::Defect;
 use super::disk::{Disk, SYNC_INTERVAL};
 use super::plan::{ClientRequest, Plan, id_of};
 use super::requests::{ClientReply, Command, ReplyFormat};
-use super::setup::Setup;
 use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::cluster::message::Outgoing;
 use crate::protocol::cluster::replica::{ReplicaAgent, ReplicaContext, configure};
@@ -80,7 +79,6 @@ pub(super) struct Host {
 pub(super) struct HostContext<'a> {
     pub(super) now: Time,
     pub(super) plan: &'a Plan,
-    pub(super) setup: &'a Setup,
     pub(super) host: &'a mut Host,
     pub(super) disk: &'a mut Disk,
     pub(super) effects: &'a mut Effects,
@@ -232,11 +230,11 @@ impl Replica {
     fn with_agent<T>(
         &mut self,
         now: Time,
-        setup: &Setup,
+        plan: &Plan,
         run: impl FnOnce(&mut ReplicaAgent, &mut ReplicaContext<'_>) -> T,
     ) -> Option<T> {
         let Self { shard, output, agent, .. } = self;
-        let wall = setup.wall(super::world::index_of(shard.config().node), now);
+        let wall = plan.wall(super::world::index_of(shard.config().node), now);
         let mut context = ReplicaContext {
             shard,
             output,
@@ -255,19 +253,19 @@ impl HostContext<'_> {
     /// Starts the replicas whose records are in the journal. Then creates, empty, the replicas that the node must have
     /// and still lacks: those that a fixed placement table assigns to it, or without such a table the home replica.
     pub(super) fn start(&mut self) {
-        let (setup, id) = (self.setup, id_of(self.host.node_index));
-        self.host.partition = setup.layout.map(|layout| Box::new(self.new_partition(layout)));
+        let (plan, id) = (self.plan, id_of(self.host.node_index));
+        self.host.partition = plan.layout.map(|layout| Box::new(self.new_partition(layout)));
         let end = self.disk.end();
         // An injected bug, to test the checkers: the disk has lost half of its durable frames.
         #[cfg(test)]
-        let end = if setup.disks_lose_synced_frames { end / 2 } else { end };
+        let end = if plan.disks_lose_synced_frames { end / 2 } else { end };
         for (shard, recovery) in self.disk.recover(end, self.host.seed, |_| true) {
             self.start_replica(shard, Some(recovery));
         }
-        let placements = setup.fixed_table.iter().flat_map(|stored| stored.table.placements());
+        let placements = plan.fixed_table.iter().flat_map(|stored| stored.table.placements());
         let assigned_shards =
             placements.filter(|(_, it)| it.role(id).is_some()).map(|(shard, _)| shard);
-        for shard in assigned_shards.chain(setup.fixed_table.is_none().then(|| self.home_shard())) {
+        for shard in assigned_shards.chain(plan.fixed_table.is_none().then(|| self.home_shard())) {
             if self.host.shard(shard).is_none() {
                 self.start_replica(shard, None);
             }
@@ -305,7 +303,7 @@ impl HostContext<'_> {
             if is_due(replica.shard.speaks_at()) {
                 self.process_output(replica.id());
             } else if is_due(replica.wake_at) || self.host.partition.is_none() {
-                self.input(replica.id(), Input::Wake(self.setup.wall(self.host.node_index, now)));
+                self.input(replica.id(), Input::Wake(self.plan.wall(self.host.node_index, now)));
             }
         }
         if self.host.partition.as_ref().is_some_and(|partition| is_due(partition.next_pass_at)) {
@@ -317,10 +315,9 @@ impl HostContext<'_> {
     pub(super) fn on_link_change(&mut self, peer: usize, round_trip: Option<Duration>) {
         let peer = id_of(peer);
         match round_trip {
-            Some(round_trip) => self
-                .host
-                .transfers
-                .link_up(peer, self.setup.link_properties(&self.plan.wires, round_trip)),
+            Some(round_trip) => {
+                self.host.transfers.link_up(peer, self.plan.link_properties(round_trip))
+            }
             None => self.host.transfers.link_down(peer),
         }
         let input = round_trip.map_or(Input::PeerDown(peer), |it| Input::PeerUp(peer, it));
@@ -338,10 +335,7 @@ impl HostContext<'_> {
         // `STRIPES_MAX` receivers is never striped, so a larger cluster can skip this.
         if ids.len() <= STRIPES_MAX + 1 {
             for peer in ids.iter().filter(|it| **it != id_of(self.host.node_index)) {
-                self.host.transfers.assume_old_link(
-                    *peer,
-                    self.setup.link_properties(&self.plan.wires, round_trip),
-                );
+                self.host.transfers.assume_old_link(*peer, self.plan.link_properties(round_trip));
             }
         }
         if let Some(Replica { shard, .. }) = self.host.replicas.last_mut() {
@@ -424,7 +418,7 @@ impl HostContext<'_> {
     }
 
     fn home_shard(&self) -> ShardId {
-        if self.setup.layout.is_some() { CONTROL } else { ShardId(0) }
+        if self.plan.layout.is_some() { CONTROL } else { ShardId(0) }
     }
 
     /// Returns the configuration of this node's replica of `shard`.
@@ -451,16 +445,16 @@ impl HostContext<'_> {
             hesitates: settings.strong.filter(|_| self.plan.nodes > 1).map(|_| HESITATION),
             // `trace` emits an event for each write that becomes visible. With a layout only `compare` needs those
             // events, and only `compare` sets an overlay.
-            trace: self.setup.layout.is_none() || self.setup.overlay.is_some(),
+            trace: self.plan.layout.is_none() || self.plan.overlay.is_some(),
             hash_seed: *seed,
             ..Config::new(id, Origin::of(id, *incarnation), *seed)
         };
-        if self.setup.has_startup {
+        if self.plan.has_startup {
             // Each node needs its own name, because a starting node replaces an absent member that has the same name.
             config.name = format!("n{}", node_index + 1);
         }
-        if let Some(layout) = self.setup.layout {
-            let has_peers = self.setup.initial_members > 1 || *node_index > 0;
+        if let Some(layout) = self.plan.layout {
+            let has_peers = self.plan.initial_members > 1 || *node_index > 0;
             // A node without peers begins strong mode alone, at once. Any other node never does.
             config.alone_after = (!has_peers).then_some(Duration::ZERO);
             config.hesitates = has_peers.then_some(HESITATION);
@@ -472,7 +466,7 @@ impl HostContext<'_> {
     /// Returns the `--consistency` flag for the home replica. It is `None` in a partitioned cluster, where the node's
     /// agent applies the flag.
     fn home_consistency_flag(&self) -> Option<Mode> {
-        self.setup.consistency_flag.filter(|_| self.setup.layout.is_none())
+        self.plan.consistency_flag.filter(|_| self.plan.layout.is_none())
     }
 
     /// Returns the start-up parameters of the home replica.
@@ -485,17 +479,17 @@ impl HostContext<'_> {
             started_at: None,
             referral: None,
             consistency_flag: self.home_consistency_flag(),
-            initial_voter_count: self.setup.layout.map(|layout| layout.replicas()),
+            initial_voter_count: self.plan.layout.map(|layout| layout.replicas()),
             is_data_shard: false,
-            fold_interval: self.setup.fold_interval,
-            backlog_size: self.setup.backlog_size,
+            fold_interval: self.plan.fold_interval,
+            backlog_size: self.plan.backlog_size,
             dialect: None,
             entropy: std::array::from_fn(|_| self.host.rng.u8(..)),
         }
     }
 
     fn supported_levels(&self) -> Levels {
-        Levels::simulated(self.setup.level)
+        Levels::simulated(self.plan.level)
     }
 
     /// Starts a replica from its records, or empty.
@@ -516,26 +510,26 @@ impl HostContext<'_> {
             partition.template.launch(self.now, &mut shard, launch.entropy, &mut output);
             agent = Some(partition.template.agent(&partition.links, self.host.rng.u64(..)));
         } else {
-            shard.use_clock(self.setup.clock);
+            shard.use_clock(self.plan.clock);
             shard.support_levels(self.supported_levels());
-            if self.setup.has_startup {
+            if self.plan.has_startup {
                 shard.launch(self.now, launch, &mut output)
             } else {
-                shard.raise_wire_level(self.setup.level)
+                shard.raise_wire_level(self.plan.level)
             }
         }
-        if let Some(overlay) = self.setup.overlay.as_ref().filter(|_| id != CONTROL) {
+        if let Some(overlay) = self.plan.overlay.as_ref().filter(|_| id != CONTROL) {
             shard.use_overlay(overlay.clone());
         }
         #[cfg(test)]
-        let shard = shard.with_injected_bug(self.setup.injected_bug);
+        let shard = shard.with_injected_bug(self.plan.injected_bug);
         if self.plan.has_disks() {
             self.disk.append(id, &output.append);
         }
         output.clear();
         // A replica needs a timer from the beginning only if it goes through start-up or may use strong mode. Otherwise
         // it has nothing to do before its first link.
-        let needs_timer = self.setup.has_startup || self.plan.settings.strong.is_some();
+        let needs_timer = self.plan.has_startup || self.plan.settings.strong.is_some();
         let (wake_at, journal_position) = (needs_timer.then_some(self.now), self.disk.end());
         let index = self.host.replica_index(id).unwrap_or_else(|index| index);
         self.host
@@ -561,11 +555,11 @@ impl HostContext<'_> {
     /// Carries out a replica's output. Appends its records, starts a sync if something needs one, and moves its
     /// messages and events to `effects`. Its replies and its agent's messages are deferred.
     fn process_output(&mut self, shard: ShardId) {
-        let (now, setup) = (self.now, self.setup);
+        let (now, plan) = (self.now, self.plan);
         let Ok(index) = self.host.replica_index(shard) else { return };
         let replica = &mut self.host.replicas[index];
         let agent_messages =
-            replica.with_agent(now, setup, ReplicaAgent::finish).unwrap_or_else(|| {
+            replica.with_agent(now, plan, ReplicaAgent::finish).unwrap_or_else(|| {
                 replica.shard.finish(now, &mut replica.output);
                 Vec::new()
             });
@@ -585,13 +579,11 @@ impl HostContext<'_> {
         // sync at once. A `Defect` is an injected bug.
         let replies_await_sync = append.awaited
             && self.plan.settings.durability == Durability::Always
-            && !setup.has_defect(Defect::AcknowledgesUnsynced);
+            && !plan.has_defect(Defect::AcknowledgesUnsynced);
         let needs_sync =
-            |it: &Outgoing| it.message.needs_sync() && !setup.has_defect(Defect::ConfirmsUnsynced);
+            |it: &Outgoing| it.message.needs_sync() && !plan.has_defect(Defect::ConfirmsUnsynced);
         if replies_await_sync || append.urgent || agent_messages.iter().any(needs_sync) {
-            self.effects
-                .syncs
-                .extend(self.disk.start_sync(setup.sync_time_max, &mut self.host.rng));
+            self.effects.syncs.extend(self.disk.start_sync(plan.sync_time_max, &mut self.host.rng));
         }
         let position = replica.journal_position;
         let (replies, outcomes) = (std::mem::take(reply), std::mem::take(outcomes));
@@ -628,7 +620,7 @@ impl HostContext<'_> {
         replies: Vec<(Token, Reply)>,
         outcomes: Vec<(Token, Outcome)>,
     ) {
-        if self.setup.layout.is_none() {
+        if self.plan.layout.is_none() {
             let release =
                 |(token, _): &(Token, _)| (wait_position, shard, Deferred::Reply(*token, None));
             self.host.deferred.extend(replies.iter().map(release));

@@ -6,8 +6,8 @@
 //!
 //! # From a seed to a result
 //! 1. A `scenario` generates a `plan`: nodes, links, and timed *acts*, which are requests, faults and operator
-//!    commands. `setup` adds the shard layout (`--shards`), the wire level and any injected bug (`defect`).
-//!    `partitioned` has the scenarios with a layout.
+//!    commands. It also has the shard layout (`--shards`) and any injected bug (`defect`). `variation` draws its wire
+//!    level and its clocks. `partitioned` has the scenarios with a layout.
 //! 2. A `world` is the simulated cluster. It executes the plan one event (a `happening`) at a time, in the order of its
 //!    `schedule`. `network` delays or drops each message by the model that also shapes real links. `connect` decides
 //!    when nodes notice that a link has come up or gone down.
@@ -65,7 +65,6 @@ pub mod scenario;
 #[cfg(test)]
 mod scenario_tests;
 mod schedule;
-mod setup;
 mod single_writer;
 mod sparse;
 mod steering;
@@ -79,6 +78,7 @@ pub mod tally;
 mod timing_tests;
 pub mod trial;
 pub mod turns;
+mod variation;
 pub mod world;
 
 pub use network::Sending;

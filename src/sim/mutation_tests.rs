@@ -30,7 +30,6 @@ use std::time::Duration;
 use super::check::{Checks, Fault};
 use super::plan::{Act, ClientRequest, Delivery, Plan, Wires};
 use super::scenario::Scenario;
-use super::setup::Setup;
 use super::trial;
 use super::world::{Tamper, World};
 use crate::protocol::gossip::delta::{Captured, EXCHANGES_MAX};
@@ -110,14 +109,14 @@ impl MutationTest {
             let crash_at = plan.faults_end.mul_f64(0.9);
             plan.acts.extend([(crash_at, Act::Crash(0)), (crash_at, Act::Restart(0))]);
         }
-        let mut setup = Setup::trial(&plan);
+        plan = plan.varied();
         if has_bug {
-            setup.reuses_origins = self.hidden_loss == HiddenLoss::ReusesOrigin;
-            setup.injected_bug = self.injected_bug;
-            setup.disks_lose_synced_frames = self.hidden_loss == HiddenLoss::LosesSyncedFrames;
+            plan.reuses_origins = self.hidden_loss == HiddenLoss::ReusesOrigin;
+            plan.injected_bug = self.injected_bug;
+            plan.disks_lose_synced_frames = self.hidden_loss == HiddenLoss::LosesSyncedFrames;
         }
         let keeps_sent = false;
-        let mut world = World::with_setup(plan, setup, keeps_sent);
+        let mut world = World::new(plan, keeps_sent);
         let mut checks = Checks::new(&world);
         if has_bug {
             world.tamper = Some((self.tamper)());
@@ -527,7 +526,7 @@ fn delay_write_to_relay(plan: &mut Plan) {
     let set = |value: &str| ClientRequest::Set(b"k".to_vec(), value.as_bytes().to_vec());
     let profile = "description = 'one way is slow'\n[default]\nlatency = '1ms'\n\
                    [[link]]\nfrom = 0\nto = 1\none_way = true\nlatency = '2s'";
-    plan.nodes = 4;
+    plan.set_nodes(4);
     plan.wires =
         Wires::Profile(Box::new(Profile::parse("late", profile).expect("the profile is valid")));
     plan.delivery = Delivery::Lossy;

@@ -62,7 +62,7 @@ impl Periods {
     /// Returns the present period of the record's shard. Returns `None` unless every replica that could take the
     /// request is in strong mode, and no replica has moved on to a later eventual epoch.
     fn current_period(&self, world: &World, record: &Record) -> Option<Epoch> {
-        let layout = world.setup.layout;
+        let layout = world.plan.layout;
         let shard = layout.map_or(ShardId(0), |it| it.shard_of(record.key().as_bytes()));
         let period = self.latest_eventual_epochs.get(&shard).copied().unwrap_or_default();
         // In an unpartitioned cluster, only the client's own node takes the request. A record's `client` is that node.

@@ -87,7 +87,7 @@ enum RequestKind {
 impl PipelineClients {
     /// Schedules the bursts, unless the cluster may leave strong mode.
     pub(super) fn start(&mut self, world: &mut World) {
-        if !world.setup.is_always_strong {
+        if !world.plan.is_always_strong {
             return;
         }
         for _ in 0..BURSTS {

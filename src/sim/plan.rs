@@ -10,15 +10,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::defect::Defect;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::cluster::table::StoredTable;
 use crate::protocol::command::operation::Mode;
+use crate::protocol::gossip::overlay::Overlay;
 use crate::protocol::model::config::{
     DELTA_BYTES_MAX_DEFAULT, Durability, FANOUT_DEFAULT, INTERVAL_DEFAULT, RETIRE_AFTER_DEFAULT,
     Strategy,
 };
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_MAX;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::profile::{Link, Profile};
+#[cfg(test)]
+use crate::protocol::shard::InjectedBug;
+use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::StrongMessage;
+use crate::protocol::transfer::LinkProperties;
 
 /// The default of `Plan::detection`: how long a connection over a dead link lasts before its ends notice, if they have
 /// no failure detector.
@@ -52,6 +61,66 @@ pub struct Plan {
     pub turns: Vec<Turn>,
     /// When the faults end and all links become healthy. [`Duration::MAX`] is never.
     pub faults_end: Duration,
+    /// The numbers of shards and of replicas per shard. `None` is one shard on every node.
+    pub(super) layout: Option<Layout>,
+    /// A placement that never changes. Nodes then have no control shard.
+    pub(super) fixed_table: Option<Arc<StoredTable>>,
+    /// How many nodes start at the beginning. The others start later, for example at an `Act::Restart`.
+    pub(super) initial_members: usize,
+    /// If set, the nodes begin with all links open, without handshakes, and with this round trip. Only for nodes
+    /// without a roster.
+    pub(super) assumed_round_trip: Option<Duration>,
+    /// How many of the first nodes are seed nodes, whose addresses all others get with `--peer`.
+    pub(super) seed_nodes: usize,
+    /// The `--consistency` with which nodes start.
+    pub(super) consistency_flag: Option<Mode>,
+    /// The highest wire level that nodes speak; see `Levels::simulated`.
+    pub(super) level: u8,
+    /// Whether links between machines may carry stripes.
+    pub(super) uses_stripes: bool,
+    /// Whether nodes go through start-up and negotiate the level, as servers do. Otherwise they begin at `level`.
+    pub(super) has_startup: bool,
+    /// How often nodes look for origins to fold. With `None` they begin no fold.
+    pub(super) fold_interval: Option<Duration>,
+    /// `--backlog-size`.
+    pub(super) backlog_size: Option<usize>,
+    /// Whether eventual mode evaluates conditional writes on local data, as with `--conditional-writes local`.
+    pub(super) decides_locally: bool,
+    /// Whether some reads are marked as following an unanswered write of the same client. In strong mode such a read
+    /// goes through the log, so this exercises that path. It affects the reads whose token is a multiple of 4, if they
+    /// are submitted on their own to an unpartitioned node.
+    pub(super) logs_some_reads: bool,
+    /// Whether some commands are sent as scripts and transactions.
+    pub(super) wraps_commands: bool,
+    /// Whether the checkers and their clients may assume that every request runs in strong mode.
+    pub(super) is_always_strong: bool,
+    /// The kind of clock from which writes get their stamps.
+    pub(super) clock: Clock,
+    /// A node with a wrong wall clock, and its offset in milliseconds. A positive offset is ahead.
+    pub(super) wrong_clock: Option<(usize, i64)>,
+    /// The node that runs in a virtual machine, whose wall clock and monotonic clock both stand still while it is
+    /// paused. After a pause of at least `CLOCK_STOP_MIN` they stay behind by that time. After a shorter one they catch
+    /// up.
+    pub(super) virtual_machine_node: Option<usize>,
+    /// Changes of a node's extra link delay, as (time, node, delay). Extra delays end when the faults end.
+    pub(super) delay_changes: Vec<(Duration, usize, Duration)>,
+    /// Which peers a node sends its writes to, in an experiment of `quorumor compare`. If it is set, data shards also
+    /// emit an event for each write that becomes visible.
+    pub(super) overlay: Option<Overlay>,
+    /// The longest that a disk sync takes if a reply or a message waits for it, unless the plan has made the disk slow.
+    /// The periodic sync takes up to `SYNC_INTERVAL` instead.
+    pub(super) sync_time_max: Duration,
+    /// A bug that is injected into the simulator's own hosts or clients, as opposed to the protocol.
+    pub(super) defect: Option<Defect>,
+    /// A bug that is injected into the protocol code of all shards.
+    #[cfg(test)]
+    pub(super) injected_bug: InjectedBug,
+    /// An injected bug: a restarted node keeps writing under its old origin.
+    #[cfg(test)]
+    pub(super) reuses_origins: bool,
+    /// An injected bug: at a start, a disk has lost half of its durable frames.
+    #[cfg(test)]
+    pub(super) disks_lose_synced_frames: bool,
 }
 
 /// The parameters that all nodes of a cluster share.
@@ -216,7 +285,7 @@ pub enum ClientRequest {
 
 impl Plan {
     /// Returns a plan without acts, with QUIC-like delivery over links that follow `wires` throughout.
-    pub(super) fn without_acts(
+    pub fn without_acts(
         name: &str,
         seed: u64,
         nodes: usize,
@@ -236,7 +305,52 @@ impl Plan {
             acts: Vec::new(),
             turns: Vec::new(),
             faults_end: Duration::MAX,
+            layout: None,
+            fixed_table: None,
+            assumed_round_trip: None,
+            initial_members: nodes,
+            seed_nodes: nodes,
+            consistency_flag: None,
+            level: LEVEL_MAX,
+            uses_stripes: true,
+            has_startup: false,
+            fold_interval: None,
+            backlog_size: None,
+            decides_locally: false,
+            logs_some_reads: true,
+            wraps_commands: false,
+            is_always_strong: settings.strong.is_some_and(|strong| strong.is_judged),
+            clock: Clock::default(),
+            wrong_clock: None,
+            virtual_machine_node: None,
+            delay_changes: Vec::new(),
+            overlay: None,
+            sync_time_max: Duration::from_millis(3),
+            defect: None,
+            #[cfg(test)]
+            injected_bug: InjectedBug::No,
+            #[cfg(test)]
+            reuses_origins: false,
+            #[cfg(test)]
+            disks_lose_synced_frames: false,
         }
+    }
+
+    /// Returns the properties of a link, as a node's `Transfers` sees them. A *direct* link runs between the network
+    /// ports of two machines. A profile that emulates nothing stands for links within one machine, so those are not
+    /// direct.
+    pub(super) fn link_properties(&self, round_trip: Duration) -> LinkProperties {
+        let is_loopback = matches!(&self.wires, Wires::Profile(it) if it.is_transparent());
+        LinkProperties { round_trip, is_direct: self.uses_stripes && !is_loopback }
+    }
+
+    pub(super) fn has_defect(&self, defect: Defect) -> bool {
+        self.defect == Some(defect)
+    }
+
+    /// Changes the number of nodes, all of which start at the beginning and are seed nodes.
+    pub(super) fn set_nodes(&mut self, nodes: usize) {
+        (self.nodes, self.initial_members, self.seed_nodes) = (nodes, nodes, nodes);
     }
 
     pub(super) fn has_disks(&self) -> bool {

@@ -9,8 +9,8 @@ use std::ops::Range;
 
 use super::linearizable::{Action, Answer, History, Operation, Outcome};
 use super::periods::Periods;
+use super::plan::Plan;
 use super::requests::ClientReply;
-use super::setup::Setup;
 use super::world::World;
 use crate::protocol::command::operation;
 use crate::protocol::model::cell::Key;
@@ -62,7 +62,7 @@ pub(super) struct ExcusedWrites(BTreeMap<(Key, Origin), u64>);
 impl ExcusedWrites {
     /// Collects the orphans of `shards` that excuse a missing write. A write may become an orphan in only three cases.
     /// Any other orphan should have been merged, so the checkers still report its write as missing.
-    pub(super) fn from_orphans<'a>(setup: &Setup, shards: impl Iterator<Item = &'a Shard>) -> Self {
+    pub(super) fn from_orphans<'a>(plan: &Plan, shards: impl Iterator<Item = &'a Shard>) -> Self {
         let mut excused = Self::default();
         let all = shards.flat_map(|shard| shard.orphans().map(move |orphan| (shard, orphan)));
         for (shard, orphan) in all {
@@ -74,7 +74,7 @@ impl ExcusedWrites {
             // 3. The write is an increment, and the run limits the backlog's size. If the peers have dropped a member's
             //    backlog, they cannot merge its increments when it returns.
             let is_count_without_backlog =
-                setup.backlog_size.is_some() && role::is_count(&orphan.cell);
+                plan.backlog_size.is_some() && role::is_count(&orphan.cell);
             let is_justified = is_old_level || is_from_lost_log || is_count_without_backlog;
             if !is_justified {
                 continue;
@@ -142,7 +142,7 @@ impl Records {
     /// Assigns records to periods of strong mode, in a cluster that switches. Must be called after each step of the
     /// simulation.
     pub(super) fn assign_periods(&mut self, world: &World) {
-        if !world.setup.is_always_strong {
+        if !world.plan.is_always_strong {
             self.periods.observe(world, &mut self.all);
         }
     }

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use super::defect::Defect;
 use super::plan::ClientRequest;
-use super::setup::Setup;
+use super::plan::Plan;
 use crate::protocol::command::context::Context;
 use crate::protocol::command::operation::{Answer, Argument, Keys, Operation, Refused, Version};
 use crate::protocol::command::parse::{Call, OwnedArguments};
@@ -164,13 +164,9 @@ impl Command {
 
     /// Prepares the command in a random form: plain, script or transaction. Returns `None` if it is invalid or names no
     /// key, except for the commands that are never wrapped.
-    pub(super) fn prepare(
-        &self,
-        setup: &Setup,
-        rng: &mut fastrand::Rng,
-    ) -> Option<PreparedCommand> {
+    pub(super) fn prepare(&self, plan: &Plan, rng: &mut fastrand::Rng) -> Option<PreparedCommand> {
         let mut unwrapped = self.prepare_unwrapped();
-        unwrapped.context.decides_locally = setup.decides_locally;
+        unwrapped.context.decides_locally = plan.decides_locally;
         let is_transaction = !self.following.is_empty() || !self.watched.is_empty();
         // These commands are never wrapped.
         if self.name().starts_with(b"FLUSH") || self.name() == b"WATCH" || is_transaction {
@@ -179,19 +175,19 @@ impl Command {
         let keys: Vec<_> = Call::new(unwrapped.calls[0].arguments()).ok()?.keys()?.collect();
         let arguments: Vec<&[u8]> = self.arguments.iter().map(Vec::as_slice).collect();
         // In a partitioned cluster several keys may be in several shards, which a script or transaction cannot span.
-        let may_wrap = setup.wraps_commands && (setup.layout.is_none() || keys.len() == 1);
+        let may_wrap = plan.wraps_commands && (plan.layout.is_none() || keys.len() == 1);
         // An injected bug sends a wrapped `SET` to `{key}`, another key of the same shard. Without that bug,
         // `misdirected` returns the arguments unchanged.
         let wrong_key = [b"{", *keys.first()?, b"}"].concat();
         let misdirected = |defect| match arguments[..] {
-            [b"SET", _, value] if setup.has_defect(defect) => {
+            [b"SET", _, value] if plan.has_defect(defect) => {
                 vec![arguments[0], &wrong_key[..], value]
             }
             _ => arguments.clone(),
         };
         Some(match may_wrap.then(|| rng.u8(..WRAP_ONE_IN)) {
             Some(0) => {
-                let (eval, script) = Self::script_for(&arguments, setup);
+                let (eval, script) = Self::script_for(&arguments, plan);
                 let key_count = keys.len().to_string();
                 let head = [eval, script.sha().as_bytes(), key_count.as_bytes()].into_iter();
                 let call = head.chain(keys).chain(misdirected(Defect::MisdirectsScripts)).collect();
@@ -223,10 +219,10 @@ impl Command {
 
     /// Returns the `EVAL` variant and the script that have the same effect as the command. The scripts that read and
     /// then write are used only where strong mode makes them atomic.
-    fn script_for(arguments: &[&[u8]], setup: &Setup) -> (&'static [u8], &'static Script) {
+    fn script_for(arguments: &[&[u8]], plan: &Plan) -> (&'static [u8], &'static Script) {
         match arguments[..] {
-            [b"INCRBY", ..] if setup.is_always_strong => (b"EVAL", &INCREMENT),
-            [b"SET", _, _, b"NX"] if setup.is_always_strong => (b"EVAL", &SET_ABSENT),
+            [b"INCRBY", ..] if plan.is_always_strong => (b"EVAL", &INCREMENT),
+            [b"SET", _, _, b"NX"] if plan.is_always_strong => (b"EVAL", &SET_ABSENT),
             [b"GET" | b"MGET" | b"PTTL" | b"XRANGE", ..] => (b"EVAL_RO", &PASS_THROUGH),
             _ => (b"EVAL", &PASS_THROUGH),
         }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::experiment::Experiment;
 use super::happening::Happening;
+use super::plan::Plan;
 use super::plan::{Act, id_of, wall_at};
 use super::requests::{ClientReply, Command};
-use super::setup::Setup;
 use super::tally::Count;
 use super::world::World;
 use crate::protocol::cluster::layout::Layout;
@@ -95,7 +95,7 @@ impl Rig {
             .profile
             .common_latency()
             .filter(|_| !plan.settings.roster && initial_members > 1);
-        let setup = Setup {
+        let plan = Plan {
             layout,
             initial_members,
             assumed_round_trip: common_latency.map(|latency| 2 * latency),
@@ -105,12 +105,13 @@ impl Rig {
             // The lab's clients do not pipeline, so none of their reads goes through the log.
             logs_some_reads: false,
             clock,
+            is_always_strong: plan.is_always_strong && layout.is_none(),
             overlay: Some(overlay),
             sync_time_max: Duration::ZERO,
-            ..Setup::plain(&plan)
+            ..plan
         };
         let keeps_sent_messages = false;
-        Self { world: World::with_setup(plan, setup, keeps_sent_messages), warm_up }
+        Self { world: World::new(plan, keeps_sent_messages), warm_up }
     }
 
     /// The id that a node has in any rig.
@@ -173,9 +174,9 @@ impl Rig {
     /// Performs the next event that is due by `end`, and returns its node, or 0 if it concerns no single node. If no
     /// event is due, advances to `end` and returns `None`.
     pub(crate) fn step(&mut self, end: Time) -> Option<usize> {
-        let event = self.world.next_event(end)?;
+        let event = self.world.next(end)?;
         let node = event.node().unwrap_or_default();
-        self.world.perform_event(event);
+        self.world.perform(event);
         Some(node)
     }
 

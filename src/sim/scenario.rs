@@ -244,6 +244,8 @@ impl PlanBuilder {
             Some(profile) => Wires::Profile(Box::new(profile)),
             None => Wires::Uniform(Arc::new(self.link)),
         };
+        self.plan.is_always_strong =
+            self.plan.settings.strong.is_some_and(|strong| strong.is_judged);
         // Stable, so that acts of the same instant stay in the order in which they were drawn.
         self.plan.acts.sort_by_key(|(at, _)| *at);
         self.plan
@@ -252,7 +254,7 @@ impl PlanBuilder {
     /// Draws the number of nodes from `range`, unless the caller has fixed it.
     fn draw_node_count(&mut self, range: std::ops::Range<usize>) {
         let drawn = self.rng.usize(range);
-        self.plan.nodes = self.nodes_wanted.unwrap_or(drawn);
+        self.plan.set_nodes(self.nodes_wanted.unwrap_or(drawn));
     }
 
     fn any_node(&mut self) -> usize {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::happening::{SimEvent, Timer};
+use super::happening::{Happening, Timer};
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::codec;
 use crate::protocol::wire::message::{Envelope, RoundId};
@@ -30,7 +30,7 @@ pub(super) enum Scheduled {
     /// The timer of this node fires.
     Wake(u32),
     /// An event that was postponed, for example while its node was paused.
-    Postponed(Box<SimEvent>),
+    Postponed(Box<Happening>),
     /// The first node learns that it is connected to the second.
     PeerUp(u32, u32),
     /// A node learns that a connection to a peer has ended.

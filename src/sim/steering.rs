@@ -29,7 +29,7 @@ impl World {
     /// Asks a node for a mode switch. With a layout, this retires the members that are left out and tries one
     /// compare-and-set of the placement table. That may fail, so the caller repeats the request.
     pub(super) fn request_switch(&mut self, node: usize, order: &SwitchOrder) {
-        self.with_host(node, |host| match host.setup.layout {
+        self.with_host(node, |host| match host.plan.layout {
             None => host.request_without_reply(Request::Switch(order)),
             Some(_) => {
                 for node in &order.without {
@@ -42,14 +42,14 @@ impl World {
 
     /// The mode that all shards have reached, as a node knows it.
     pub(super) fn settled_mode(&self, node: usize) -> Option<Mode> {
-        match self.setup.layout {
+        match self.plan.layout {
             None => self.shard(node).map(Shard::mode),
             Some(_) => self.host(node)?.stored_table().table.settled_mode(),
         }
     }
 
     pub(super) fn shard_of(&self, key: &str) -> ShardId {
-        self.setup.layout.map_or(ShardId(0), |it| it.shard_of(key.as_bytes()))
+        self.plan.layout.map_or(ShardId(0), |it| it.shard_of(key.as_bytes()))
     }
 
     /// The data replicas of all running nodes, as (node, shard id, replica).
@@ -76,7 +76,7 @@ impl World {
             return Some("a client waits".to_owned());
         }
         let running_node_count = self.hosts().count();
-        for (node, ..) in self.data_replicas().filter(|_| self.setup.layout.is_some()) {
+        for (node, ..) in self.data_replicas().filter(|_| self.plan.layout.is_some()) {
             let table = &self.host(node)?.stored_table().table;
             // A table is at rest if all shards have begun to serve, are in the table's mode, and are not moving.
             if !table.is_at_rest() || table.nodes.len() != running_node_count {
@@ -92,7 +92,7 @@ impl World {
                 return Some(format!("shard {id} waits or differs at node {node}"));
             }
         }
-        let shard_count = self.setup.layout.map_or(1, Layout::shards);
+        let shard_count = self.plan.layout.map_or(1, Layout::shards);
         (summaries.len() < shard_count).then(|| "a shard has no replica".to_owned())
     }
 

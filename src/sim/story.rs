@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::check::Fault;
-use super::happening::{Happening, SimEvent, Timer};
+use super::happening::{Happening, Timer};
 use super::network::Sending;
 use super::plan::{Act, ClientRequest, Delivery, Wires};
 use super::world::{Sent, World};
@@ -66,7 +66,7 @@ impl Story {
         let eager = if settings.eager { "with eager pushes" } else { "without eager pushes" };
         let sentence = format!(
             "{} nodes: {} rounds every {:?} {eager}, fan-out {}, chunks of {} bytes",
-            world.setup.initial_members,
+            world.plan.initial_members,
             settings.strategy,
             settings.interval,
             settings.fanout,
@@ -82,9 +82,9 @@ impl Story {
             Delivery::Reliable => "lost messages are resent",
         };
         self.write_line(world.now(), &format!("links: {links}; {loss_handling}"));
-        let setup = &world.setup;
-        let layout = setup.layout.map(|layout| format!("{layout} ")).unwrap_or_default();
-        let (durability, level, sync) = (settings.durability, setup.level, setup.sync_time_max);
+        let plan = &world.plan;
+        let layout = plan.layout.map(|layout| format!("{layout} ")).unwrap_or_default();
+        let (durability, level, sync) = (settings.durability, plan.level, plan.sync_time_max);
         let flags = format!("{layout}--durability {durability} --wire-level {level}");
         self.write_line(world.now(), &format!("flags: {flags}; syncs within {sync:?}"));
         self.name_new_origins(world);
@@ -124,21 +124,12 @@ impl Story {
 
     /// Returns the line that announces an event, or `None` if it gets none. Call it before the event is performed. In a
     /// partitioned cluster only the plan's acts get a heading, because that cluster's checker writes its own lines.
-    pub(super) fn heading(&self, world: &World, event: &SimEvent) -> Option<String> {
-        match event {
-            SimEvent::Plain(Happening::Act(act)) => Some(describe_act(world, act)),
-            _ if world.setup.layout.is_some() => None,
-            SimEvent::Plain(happening) => Some(self.describe_happening(world, happening)),
-            SimEvent::Timer(Timer::Guarantee) => Some("a client may lock, mark or read".to_owned()),
-            SimEvent::Timer(Timer::Pipeline(_)) => Some("a client sends a pipeline".to_owned()),
-            SimEvent::Timer(Timer::Stream) => Some("a client uses the stream".to_owned()),
-            SimEvent::Timer(_) | SimEvent::Routed { .. } => None,
+    pub(super) fn heading(&self, world: &World, happening: &Happening) -> Option<String> {
+        if world.plan.layout.is_some() && !matches!(happening, Happening::Act(_)) {
+            return None;
         }
-    }
-
-    fn describe_happening(&self, world: &World, happening: &Happening) -> String {
         let name = |node: usize| format!("n{}", node + 1);
-        match happening {
+        Some(match happening {
             Happening::Requests { node, requests } => {
                 let listed: Vec<_> = requests
                     .iter()
@@ -161,7 +152,11 @@ impl Story {
             Happening::Wake { node } => format!("{} wakes", name(*node)),
             Happening::Synced { node, .. } => format!("{} has synced", name(*node)),
             Happening::Act(act) => describe_act(world, act),
-        }
+            Happening::Timer(Timer::Guarantee) => "a client may lock, mark or read".to_owned(),
+            Happening::Timer(Timer::Pipeline(_)) => "a client sends a pipeline".to_owned(),
+            Happening::Timer(Timer::Stream) => "a client uses the stream".to_owned(),
+            Happening::Timer(_) | Happening::Routed { .. } => return None,
+        })
     }
 
     /// Writes `heading`, and under it the effects of the event that was just performed: messages, replies and protocol

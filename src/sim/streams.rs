@@ -68,10 +68,10 @@ impl StreamClient {
             world.set_timer(next, Timer::Stream);
         }
         let Some(node) = world.random_responsive_node(None) else { return };
-        let is_read = world.setup.is_always_strong && number % 3 == 2;
+        let is_read = world.plan.is_always_strong && number % 3 == 2;
         // An injected bug, to test this checker.
         let limit: &[_] =
-            if world.setup.has_defect(Defect::TrimsStreams) { &["MAXLEN", "2"] } else { &[] };
+            if world.plan.has_defect(Defect::TrimsStreams) { &["MAXLEN", "2"] } else { &[] };
         let command = if is_read {
             read_all_command()
         } else {
@@ -101,7 +101,7 @@ impl StreamClient {
             read.task(moment.wall).map(|task| task.read_store(replica.store(), moment).answer);
         let entries = answer.as_ref().and_then(parse_entries);
         let entries = entries.ok_or_else(|| format!("the stream reads as {answer:?}"))?;
-        check_entries(&self.requests, &entries, world.setup.is_always_strong)
+        check_entries(&self.requests, &entries, world.plan.is_always_strong)
     }
 }
 

@@ -241,7 +241,7 @@ impl Trial<'_, StrongChecker> {
         let node = Some(record.operation.client);
         // If the cluster is always strong, `check_history` checks all replies at the end. Only `NeedsStrong` is caught
         // here, since such a cluster must never give that reply.
-        if self.world.setup.is_always_strong {
+        if self.world.plan.is_always_strong {
             return match reply {
                 ClientReply::NeedsStrong => {
                     Err(self.new_fault(node, "linearizable", record.to_string()))
@@ -336,13 +336,12 @@ impl Trial<'_, StrongChecker> {
     /// because an orphan is then no excuse for a missing write.
     fn excused_writes(&self) -> ExcusedWrites {
         let shards = self.world.shards().filter(|_| !self.checker.excluded_members.is_empty());
-        ExcusedWrites::from_orphans(&self.world.setup, shards.map(|(_, shard)| shard))
+        ExcusedWrites::from_orphans(&self.world.plan, shards.map(|(_, shard)| shard))
     }
 
     /// Sends a final write to every node (`goes-on`), and then reads every key at every node (`kept`).
     fn send_final_requests(&mut self) -> Result<(), Fault> {
-        let (nodes, is_always_strong) =
-            (self.world.plan().nodes, self.world.setup.is_always_strong);
+        let (nodes, is_always_strong) = (self.world.plan().nodes, self.world.plan.is_always_strong);
         for node in 0..nodes {
             self.retry_until_acknowledged(node, |attempt| {
                 ClientRequest::Set(FINAL_KEY.into(), attempt.to_string().into_bytes())
@@ -383,9 +382,7 @@ impl Trial<'_, StrongChecker> {
         loop {
             let index = self.checker.records.all.len();
             let token = Token(FINAL_TOKEN_BASE + index as u64);
-            self.step(
-                Happening::Requests { node, requests: vec![(token, request(index))] }.into(),
-            )?;
+            self.step(Happening::Requests { node, requests: vec![(token, request(index))] })?;
             self.wait_for(TIMEOUT, REPLY_POLL_INTERVAL, |it| !it.world.owes_reply())?;
             let record = &self.checker.records.all[index];
             if record.is_acknowledged() {
@@ -400,7 +397,7 @@ impl Trial<'_, StrongChecker> {
 
     /// Checks `linearizable`.
     fn check_history(&self) -> Result<(), Fault> {
-        if !self.world.setup.is_always_strong {
+        if !self.world.plan.is_always_strong {
             return periods::check(&self.checker.records.all)
                 .map_err(|what| self.new_fault(None, "linearizable", what));
         }

@@ -5,8 +5,8 @@
 //! majority.
 
 use super::defect::Defect;
+use super::plan::Plan;
 use super::scenario::Scenario;
-use super::setup::Setup;
 use super::strong_check::StrongChecker;
 use super::trial;
 use super::world::World;
@@ -18,18 +18,13 @@ const SEEDS_MAX: u64 = 60;
 
 /// Asserts that one of `checkers` catches the bug at some seed, and that this seed passes without the bug. `nodes`
 /// overrides the scenario's cluster size. A run's `fault` is the first violation that a checker has found.
-fn assert_caught(
-    scenario: &str,
-    bug: impl Fn(&mut Setup),
-    nodes: Option<usize>,
-    checkers: &[&str],
-) {
+fn assert_caught(scenario: &str, bug: impl Fn(&mut Plan), nodes: Option<usize>, checkers: &[&str]) {
     let scenario = Scenario::named(scenario).expect("the scenario exists");
     let mut failed_checkers = Vec::new();
     for plan in (1..=SEEDS_MAX).map(|seed| scenario.plan(seed, nodes)) {
-        let mut setup = Setup::trial(&plan);
-        bug(&mut setup);
-        let world = World::with_setup(plan.clone(), setup, false);
+        let mut faulty = plan.clone().varied();
+        bug(&mut faulty);
+        let world = World::new(faulty, false);
         let mut strong_checker = StrongChecker::new(&world);
         // The checker `kept` looks for lost writes in the final values. To test it alone, turn off `sees`, which checks
         // every read and would report the loss first.
@@ -43,8 +38,8 @@ fn assert_caught(
     panic!("{checkers:?} caught nothing in {SEEDS_MAX} seeds, which ended in {failed_checkers:?}");
 }
 
-fn inject(bug: InjectedBug) -> impl Fn(&mut Setup) {
-    move |setup| setup.injected_bug = bug
+fn inject(bug: InjectedBug) -> impl Fn(&mut Plan) {
+    move |plan| plan.injected_bug = bug
 }
 
 /// A read that queries no other voter can return a stale value.
@@ -126,7 +121,7 @@ fn defects_of_scripts_transactions_and_streams_are_caught() {
         (Defect::TrimsStreams, "log-brief", "stream"),
         (Defect::TrimsStreams, "toggle-brief", "stream"),
     ] {
-        assert_caught(scenario, |setup| setup.defect = Some(defect), None, &[checker]);
+        assert_caught(scenario, |plan| plan.defect = Some(defect), None, &[checker]);
     }
 }
 
@@ -141,7 +136,7 @@ fn a_trial_reaches_its_wire_level() {
         ("log", 16, LEVEL_FIRST),
     ] {
         let plan = Scenario::named(scenario).expect("the scenario exists").plan(seed, Some(3));
-        let mut world = World::with_setup(plan.clone(), Setup::trial(&plan), false);
+        let mut world = World::new(plan.clone().varied(), false);
         while let Some(happening) = world.next(world.faults_end() + plan.detection) {
             world.perform(happening);
         }

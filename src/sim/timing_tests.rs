@@ -13,11 +13,10 @@ mod skew_tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::happening::{Happening, SimEvent};
+use super::happening::Happening;
 use super::plan::{Act, Plan, Settings, StrongSettings, Wires};
 use super::requests::{ClientReply, Command};
 use super::rig::FAILURE_DETECTION_DELAY;
-use super::setup::Setup;
 use super::world::{World, index_of};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::{Answer, Mode};
@@ -55,23 +54,23 @@ struct TimingCluster {
 impl TimingCluster {
     /// Starts a cluster with three voters on a LAN.
     fn new(is_partitioned: bool) -> Self {
-        Self::with_setup(is_partitioned, 3, "lan", |_| ())
+        Self::with_plan(is_partitioned, 3, "lan", |_| ())
     }
 
-    /// Starts a cluster on the named link profile, and runs it until it serves. `change` may modify its setup first.
-    fn with_setup(
+    /// Starts a cluster on the named link profile, and runs it until it serves. `change` may modify its plan first.
+    fn with_plan(
         is_partitioned: bool,
         voters: usize,
         profile: &str,
-        change: impl FnOnce(&mut Setup),
+        change: impl FnOnce(&mut Plan),
     ) -> Self {
         // Start in strong mode, without the check for linearizability (`is_judged`).
         let strong = StrongSettings { starts: true, voters, is_judged: false };
         let strong = (!is_partitioned).then_some(strong);
-        let mut cluster = Self::start(voters + 1, strong, profile, |setup| {
-            setup.layout = is_partitioned.then(|| Layout::new(1, voters).unwrap());
-            setup.consistency_flag = is_partitioned.then_some(Mode::Strong);
-            change(setup);
+        let mut cluster = Self::start(voters + 1, strong, profile, |plan| {
+            plan.layout = is_partitioned.then(|| Layout::new(1, voters).unwrap());
+            plan.consistency_flag = is_partitioned.then_some(Mode::Strong);
+            change(plan);
         });
         let voting = Vec::from_iter(
             cluster.world.listed_replicas().filter(|(.., replica)| replica.has_vote()),
@@ -90,7 +89,7 @@ impl TimingCluster {
         nodes: usize,
         strong: Option<StrongSettings>,
         profile: &str,
-        change: impl FnOnce(&mut Setup),
+        change: impl FnOnce(&mut Plan),
     ) -> Self {
         let settings = Settings {
             roster: true,
@@ -100,19 +99,19 @@ impl TimingCluster {
         };
         let wires = Wires::Profile(Box::new(Profile::builtin(profile).unwrap()));
         let plan = Plan::without_acts("timing", 1, nodes, settings, wires);
-        let plan = Plan { detection: FAILURE_DETECTION_DELAY, ..plan };
-        let mut setup = Setup {
+        let mut plan = Plan {
+            detection: FAILURE_DETECTION_DELAY,
             has_startup: true,
             logs_some_reads: false,
             sync_time_max: MS / 2,
             // Node 0's clock is off by 0 ms, so all clocks are right. This is not the same as `None`, because
-            // `Setup::true_wall` adds 20 s to every clock while `wrong_clock` is set. If a test set it only later, all
+            // `Plan::true_wall` adds 20 s to every clock while `wrong_clock` is set. If a test set it only later, all
             // clocks would jump.
             wrong_clock: Some((0, 0)),
-            ..Setup::plain(&plan)
+            ..plan
         };
-        change(&mut setup);
-        let world = World::with_setup(plan, setup, false);
+        change(&mut plan);
+        let world = World::new(plan, false);
         let (sent_at, replies) = Default::default();
         let mut cluster =
             Self { world, voters: Vec::new(), non_voter: 0, hung_node: None, sent_at, replies };
@@ -129,11 +128,10 @@ impl TimingCluster {
     /// Performs the next event that is due by `end`, but drops the syncs of `hung_node`. Returns false if there is
     /// none.
     fn step(&mut self, end: Time) -> bool {
-        match self.world.next_event(end) {
+        match self.world.next(end) {
             None => return false,
-            Some(SimEvent::Plain(Happening::Synced { node, .. }))
-                if self.hung_node == Some(node) => {}
-            Some(event) => self.world.perform_event(event),
+            Some(Happening::Synced { node, .. }) if self.hung_node == Some(node) => {}
+            Some(event) => self.world.perform(event),
         }
         self.collect_replies();
         true
@@ -190,7 +188,7 @@ impl TimingCluster {
     /// Pauses a node for `time` as a virtual machine: its clocks stop, and stay behind afterwards.
     fn pause_machine(&mut self, node: usize, time: Duration) {
         self.advance(10 * MS);
-        self.world.setup.virtual_machine_node = Some(node);
+        self.world.plan.virtual_machine_node = Some(node);
         self.act(Act::Pause(node));
         self.advance(time);
         self.act(Act::Resume(node));
@@ -281,10 +279,10 @@ fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
         for jumps in [false, true] {
             let error = if jumps { 0 } else { HOUR_MILLISECONDS };
             let fast = TimingCluster::new(is_partitioned).voters[voter_index];
-            let mut cluster = TimingCluster::with_setup(is_partitioned, 3, "lan", |setup| {
-                setup.wrong_clock = Some((fast, error))
+            let mut cluster = TimingCluster::with_plan(is_partitioned, 3, "lan", |plan| {
+                plan.wrong_clock = Some((fast, error))
             });
-            cluster.world.setup.wrong_clock = Some((fast, HOUR_MILLISECONDS));
+            cluster.world.plan.wrong_clock = Some((fast, HOUR_MILLISECONDS));
             cluster.advance(5 * SECOND);
             let others = Vec::from_iter(cluster.voters.iter().copied().filter(|it| *it != fast));
             // A rolling restart of the two voters whose clocks are correct. The second time, the remaining one has
@@ -320,12 +318,12 @@ fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
 fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
     let mut cluster = TimingCluster::new(false);
     let [slow, fast, down] = cluster.voters[..] else { unreachable!() };
-    cluster.world.setup.wrong_clock = Some((fast, 10_000));
+    cluster.world.plan.wrong_clock = Some((fast, 10_000));
     cluster.advance(5 * SECOND);
     cluster.act(Act::Crash(down));
     cluster.advance(3 * SECOND);
     assert!(lasts_exact_ttl(cluster.measure_lock(slow, fast)));
-    cluster.world.setup.wrong_clock = Some((fast, 0));
+    cluster.world.plan.wrong_clock = Some((fast, 0));
     cluster.advance(5 * SECOND);
     assert!(lasts_exact_ttl(cluster.measure_lock(slow, fast)));
     cluster.pause_machine(slow, 10 * SECOND);
@@ -346,7 +344,7 @@ fn a_paused_machine_grants_no_short_lock() {
         for (voters, pause_milliseconds, down_count) in
             [(3, 1_200, 0), (3, 12_000, 1), (5, 200, 0), (5, 1_200, 2)]
         {
-            let mut cluster = TimingCluster::with_setup(is_partitioned, voters, "lan", |_| ());
+            let mut cluster = TimingCluster::with_plan(is_partitioned, voters, "lan", |_| ());
             let (paused, other) = (cluster.voters[voter_index], cluster.voters[1 - voter_index]);
             let down = cluster.voters.split_off(voters - down_count);
             down.iter().for_each(|node| cluster.act(Act::Crash(*node)));
@@ -437,8 +435,8 @@ fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
     for (voters, profile) in [(3, "lan"), (5, "lan"), (3, "wifi")] {
         let [without_check, with_check] =
             [InjectedBug::TrustsOwnClocks, InjectedBug::No].map(|bug| {
-                let mut cluster = TimingCluster::with_setup(false, voters, profile, |setup| {
-                    setup.injected_bug = bug
+                let mut cluster = TimingCluster::with_plan(false, voters, profile, |plan| {
+                    plan.injected_bug = bug
                 });
                 cluster.refresh_clock_readings();
                 [cluster.voters[0], cluster.voters[1], cluster.non_voter].map(|node| {
@@ -474,7 +472,7 @@ fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
 #[ignore = "needs the optimised build of tests/run"]
 fn locks_are_granted_beside_large_values_and_a_slow_voter() {
     for is_partitioned in [false, true] {
-        let mut cluster = TimingCluster::with_setup(is_partitioned, 3, "narrow", |_| ());
+        let mut cluster = TimingCluster::with_plan(is_partitioned, 3, "narrow", |_| ());
         cluster.world.network.set_delay(cluster.voters[2], 150 * MS);
         let mut tokens = Vec::new();
         for round in 0..12 {

@@ -14,12 +14,11 @@ use serde::Serialize;
 
 use super::check::{Checks, Fault};
 use super::guarantees::GuaranteeChecker;
-use super::happening::{Happening, SimEvent, Timer};
+use super::happening::{Happening, Timer};
 use super::pipelines::PipelineClients;
 use super::plan::Plan;
 use super::requests::ClientReply;
 use super::scenario::SCENARIO_TTL_MAX;
-use super::setup::Setup;
 use super::story::Story;
 use super::streams::StreamClient;
 use super::strong_check::StrongChecker;
@@ -144,8 +143,7 @@ pub(super) trait TrialChecker: Sized {
 /// multiple of 16, the nodes store their data by the rules of the oldest wire level. With seeds 2, 6, 10, … they speak
 /// the previous release's.
 pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
-    let setup = Setup::trial(&plan);
-    let world = World::with_setup(plan, setup, story.is_some());
+    let world = World::new(plan.varied(), story.is_some());
     match world.plan().settings.strong {
         Some(_) => run_with_checker(StrongChecker::new(&world), world, story),
         None => run_with_checker(Checks::new(&world), world, story),
@@ -183,7 +181,7 @@ pub(super) fn run_with_checker<C: TrialChecker>(
 impl<C: TrialChecker> Trial<'_, C> {
     /// Performs and checks all events up to `end`.
     pub(super) fn run_until(&mut self, end: Time) -> Result<(), Fault> {
-        while let Some(event) = self.world.next_event(end) {
+        while let Some(event) = self.world.next(end) {
             self.step(event)?;
         }
         Ok(())
@@ -209,15 +207,15 @@ impl<C: TrialChecker> Trial<'_, C> {
 
     /// Performs one event, traces it and checks it. A violation that is found before the event is returned only after
     /// it, so that the trace shows the event.
-    pub(super) fn step(&mut self, event: SimEvent) -> Result<(), Fault> {
+    pub(super) fn step(&mut self, event: Happening) -> Result<(), Fault> {
         self.verdict.steps += 1;
         let (result_before, timer) = match &event {
-            SimEvent::Plain(happening) => (self.checker.before(&self.world, happening), None),
-            SimEvent::Routed { .. } => (Ok(()), None),
-            SimEvent::Timer(timer) => (Ok(()), Some(*timer)),
+            Happening::Routed { .. } => (Ok(()), None),
+            Happening::Timer(timer) => (Ok(()), Some(*timer)),
+            happening => (self.checker.before(&self.world, happening), None),
         };
         let heading = self.story.as_ref().and_then(|story| story.heading(&self.world, &event));
-        self.world.perform_event(event);
+        self.world.perform(event);
         match timer {
             Some(Timer::Stream) => self.stream_client.send_next(&mut self.world),
             Some(Timer::Pipeline(client)) => {
@@ -335,7 +333,7 @@ impl Verdict {
         Self {
             scenario: world.plan().name.clone(),
             seed: world.plan().seed,
-            nodes: world.setup.initial_members,
+            nodes: world.plan.initial_members,
             fault: None,
             steps: 0,
             lasted: Duration::ZERO,

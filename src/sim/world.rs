@@ -7,8 +7,7 @@
 //! The world owns the clock, the network and one `Machine` for each node. Nodes are identified by their index. A
 //! machine has a disk. While it runs it also has a `Host`, the simulated process with its replicas.
 //!
-//! A world with a *layout* is a partitioned cluster (`--shards`). The public methods call an event a `Happening`.
-//! Within the simulator, `SimEvent` adds routed messages and the timers of simulated clients and operators.
+//! A world with a *layout* is a partitioned cluster (`--shards`).
 //!
 //! The same plan gives the same run, step by step, and a shard sees the world only through its inputs.
 //!
@@ -22,12 +21,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::disk::Disk;
-use super::happening::{Happening, SimEvent, Timer, token};
+use super::happening::{Happening, Timer, token};
 use super::host::{Effects, Host, HostContext, last_dot};
 use super::network::{Network, Sending};
 use super::plan::{Act, ID_SHIFT, Plan, id_of};
 use super::schedule::{MessageInFlight, Payload, Schedule, Scheduled, to_u32};
-use super::setup::Setup;
 use super::sparse::Sparse;
 use super::tally::{Count, Tally};
 use crate::protocol::model::cell::{CellWrite, Content, Write};
@@ -90,7 +88,7 @@ pub(super) struct Machine {
     /// connect to each other, because enough such nodes would bootstrap a cluster of their own.
     pub(super) is_dialable: bool,
     /// The events that arrived while it was paused.
-    queued_events: VecDeque<SimEvent>,
+    queued_events: VecDeque<Happening>,
     /// The frames of large-value transfers that arrived while it was paused.
     queued_frames: Vec<MessageInFlight>,
     /// Whether a tick of its large-value transfers is scheduled.
@@ -106,7 +104,6 @@ pub(super) struct Machine {
 /// A cluster in virtual time. See the module's documentation.
 pub struct World {
     pub(super) plan: Plan,
-    pub(super) setup: Setup,
     pub(super) now: Time,
     pub(super) schedule: Schedule,
     pub(super) network: Network,
@@ -165,17 +162,11 @@ impl Machine {
 impl World {
     /// Creates the plan's initial world, in which every node is up. The first steps connect each node to every other.
     ///
-    /// `keeps_sent` keeps the messages of the last step for [`World::sent`].
-    pub fn new(plan: Plan, keeps_sent: bool) -> Self {
-        let setup = Setup::plain(&plan);
-        Self::with_setup(plan, setup, keeps_sent)
-    }
-
-    /// Creates a world with further settings. With a shard layout, the cluster has to form first, so the caller starts
-    /// the plan's timeline with [`World::begin_load`].
-    pub(super) fn with_setup(plan: Plan, setup: Setup, keeps_sent_messages: bool) -> Self {
+    /// With a shard layout, the cluster has to form first, so the caller starts the plan's timeline with `begin_load`.
+    /// `keeps_sent_messages` keeps the messages of the last step for [`World::sent`].
+    pub fn new(plan: Plan, keeps_sent_messages: bool) -> Self {
         let nodes = (0..plan.nodes)
-            .map(|node| Machine { is_dialable: node < setup.seed_nodes, ..Machine::default() });
+            .map(|node| Machine { is_dialable: node < plan.seed_nodes, ..Machine::default() });
         let mut world = Self {
             now: Time::START,
             schedule: Schedule::new(),
@@ -188,18 +179,17 @@ impl World {
             routed_tally: Count::default(),
             sent_frames: None,
             plan,
-            setup,
             #[cfg(test)]
             tamper: None,
         };
-        let initial_members = world.setup.initial_members;
-        if world.setup.layout.is_some() {
+        let initial_members = world.plan.initial_members;
+        if world.plan.layout.is_some() {
             (0..initial_members).for_each(|node| world.restart(node));
             return world;
         }
         world.begin_load(world.plan.warm_up);
         (0..initial_members).for_each(|node| world.start(node));
-        if let Some(round_trip) = world.setup.assumed_round_trip {
+        if let Some(round_trip) = world.plan.assumed_round_trip {
             world.assume_links(round_trip);
             return world;
         }
@@ -296,12 +286,14 @@ impl World {
     /// Advances to the next event at or before `end`, and returns it. If there is none, advances to `end` and returns
     /// `None`.
     pub fn next(&mut self, end: Time) -> Option<Happening> {
-        loop {
-            // A world from `World::new` has no routed messages and no timers, so no event is skipped here.
-            if let SimEvent::Plain(happening) = self.next_event(end)? {
-                return Some(happening);
+        while let Some((at, entry)) = self.schedule.pop_until(end) {
+            self.now = self.now.max(at);
+            if let Some(event) = self.process_entry(entry) {
+                return Some(event);
             }
         }
+        self.now = self.now.max(end);
+        None
     }
 
     /// Executes an event that [`World::next`] returned.
@@ -315,6 +307,10 @@ impl World {
             Happening::Message { from, to, envelope } => self.with_host(to, |host| {
                 host.input(envelope.shard, Input::Message(id_of(from), envelope));
             }),
+            Happening::Routed { from, to, frame } => {
+                self.with_host(to, |host| host.receive_routed(from, &frame))
+            }
+            Happening::Timer(_) => {}
             Happening::PeerUp { node, peer } => {
                 let round_trip = self.network.round_trip(node, peer);
                 self.with_host(node, |host| host.on_link_change(peer, Some(round_trip)));
@@ -404,7 +400,7 @@ impl World {
         for (act_index, (at, _)) in self.plan.acts.iter().enumerate() {
             self.schedule.push(begin + *at, Scheduled::Act(to_u32(act_index)));
         }
-        for (at, node, delay) in &self.setup.delay_changes {
+        for (at, node, delay) in &self.plan.delay_changes {
             self.schedule.push(begin + *at, Scheduled::SetDelay(to_u32(*node), *delay));
         }
         self.schedule.push(self.faults_end(), Scheduled::Act(FAULTS_END_ACT));
@@ -425,30 +421,6 @@ impl World {
         self.schedule.push(at, Scheduled::Timer(timer));
     }
 
-    /// Like [`World::next`], but also returns routed messages and timers.
-    pub(super) fn next_event(&mut self, end: Time) -> Option<SimEvent> {
-        while let Some((at, entry)) = self.schedule.pop_until(end) {
-            self.now = self.now.max(at);
-            if let Some(event) = self.process_entry(entry) {
-                return Some(event);
-            }
-        }
-        self.now = self.now.max(end);
-        None
-    }
-
-    /// Like [`World::perform`], for any event. The caller handles timers.
-    pub(super) fn perform_event(&mut self, event: SimEvent) {
-        match event {
-            SimEvent::Plain(happening) => self.perform(happening),
-            SimEvent::Routed { from, to, frame } => {
-                self.begin_step();
-                self.with_host(to, |host| host.receive_routed(from, &frame));
-            }
-            SimEvent::Timer(_) => self.begin_step(),
-        }
-    }
-
     /// Clears the outputs of the last step.
     pub(super) fn begin_step(&mut self) {
         self.effects.clear();
@@ -459,12 +431,12 @@ impl World {
     /// that the host has asked for.
     pub(super) fn with_host(&mut self, node: usize, action: impl FnOnce(&mut HostContext<'_>)) {
         let (now, lag) = (self.monotonic_time(node), self.nodes[node].clock_lag);
-        let Self { plan, setup, nodes, effects, .. } = self;
+        let Self { plan, nodes, effects, .. } = self;
         let Machine { host: Some(host), disk, start_count, .. } = &mut nodes[node] else { return };
-        let mut context = HostContext { now, plan, setup, host, disk, effects };
+        let mut context = HostContext { now, plan, host, disk, effects };
         action(&mut context);
         context.run_deferred();
-        let wake_delay_min = setup.layout.map_or(Duration::ZERO, |_| WAKE_INTERVAL_MIN);
+        let wake_delay_min = plan.layout.map_or(Duration::ZERO, |_| WAKE_INTERVAL_MIN);
         // The host's times are on its own clock, which is `lag` behind the world's.
         let wake = host.wake_at().map(|at| at.max(now + wake_delay_min) + lag);
         let incarnation = *start_count;
@@ -491,14 +463,14 @@ impl World {
     }
 
     /// Processes a queue entry. Returns the event for the caller, or `None` if the entry is internal or obsolete.
-    fn process_entry(&mut self, entry: Scheduled) -> Option<SimEvent> {
+    fn process_entry(&mut self, entry: Scheduled) -> Option<Happening> {
         match entry {
             Scheduled::EndWarmUp => {
                 self.end_warm_up();
                 None
             }
-            Scheduled::Act(FAULTS_END_ACT) => Some(Happening::Act(Act::FaultsEnd).into()),
-            Scheduled::Timer(timer) => Some(SimEvent::Timer(timer)),
+            Scheduled::Act(FAULTS_END_ACT) => Some(Happening::Act(Act::FaultsEnd)),
+            Scheduled::Timer(timer) => Some(Happening::Timer(timer)),
             Scheduled::Act(act_index) => self.planned_event(act_index),
             Scheduled::Deliver(message) => self.deliver(message),
             Scheduled::Resend(resend) => {
@@ -596,7 +568,7 @@ impl World {
     }
 
     /// Returns the event for the plan's act with this index.
-    fn planned_event(&mut self, act_index: u32) -> Option<SimEvent> {
+    fn planned_event(&mut self, act_index: u32) -> Option<Happening> {
         let (_, act) = &self.plan.acts[act_index as usize];
         match act {
             Act::Ask { node, requests } => {
@@ -611,13 +583,13 @@ impl World {
             {
                 None
             }
-            act => Some(Happening::Act(act.clone()).into()),
+            act => Some(Happening::Act(act.clone())),
         }
     }
 
     /// Handles a scheduled wake-up. Returns an event if the node's timer is due. Otherwise the entry was obsolete, and
     /// the time that the node wants is scheduled instead.
-    fn wake_event(&mut self, node: usize) -> Option<SimEvent> {
+    fn wake_event(&mut self, node: usize) -> Option<Happening> {
         let now = self.now;
         let machine = &mut self.nodes[node];
         if machine.earliest_scheduled_wake.is_some_and(|at| at <= now) {
@@ -636,8 +608,7 @@ impl World {
     }
 
     /// Returns the event if its node can handle it now. Queues it at a paused node, and drops it at a stopped one.
-    fn pass_or_queue(&mut self, event: impl Into<SimEvent>) -> Option<SimEvent> {
-        let event = event.into();
+    fn pass_or_queue(&mut self, event: Happening) -> Option<Happening> {
         let Some(node) = event.node() else { return Some(event) };
         let machine = &mut self.nodes[node];
         if machine.is_paused {
@@ -670,7 +641,7 @@ impl World {
             Act::Pause(node) => {
                 let machine = &mut self.nodes[node];
                 machine.is_paused = machine.is_up();
-                if machine.is_paused && self.setup.stops_clocks(node, machine.clock_lag) {
+                if machine.is_paused && self.plan.stops_clocks(node, machine.clock_lag) {
                     machine.clocks_stopped_at.get_or_insert(self.now);
                 }
                 self.reevaluate_links_of(node);
@@ -725,7 +696,7 @@ impl World {
         machine.start_count += 1;
         machine.last_incarnation += 1;
         #[cfg(test)]
-        if self.setup.reuses_origins {
+        if self.plan.reuses_origins {
             machine.last_incarnation = 1;
         }
         machine.host = Some(Host::new(node, machine.last_incarnation, self.network.rng().u64(..)));
@@ -795,7 +766,7 @@ impl World {
         let writes = vec![Write::new(stamp, 1, [cell])];
         let (from, envelope) =
             (peer.config().node, peer.wrap(Message::Push { writes, relay: None }));
-        let envelope = Envelope { version: self.setup.level, ..envelope };
+        let envelope = Envelope { version: self.plan.level, ..envelope };
         self.with_host(node, |host| host.input(envelope.shard, Input::Message(from, envelope)));
     }
 

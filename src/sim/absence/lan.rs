@@ -39,11 +39,10 @@ use crate::protocol::wire::event::Event;
 use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::record::Append;
 use crate::protocol::wire::strong_message::StrongEvent;
-use crate::sim::happening::{Happening, SimEvent};
+use crate::sim::happening::Happening;
 use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of, wall_at};
 use crate::sim::records;
 use crate::sim::requests::{ClientReply, Command};
-use crate::sim::setup::Setup;
 use crate::sim::trial::Verdict;
 use crate::sim::world::World;
 
@@ -230,9 +229,9 @@ impl CheckedLan {
             settings,
             Wires::Uniform(Arc::new(link)),
         );
-        // A connection times out once its link has been cut for a second.
-        let plan = Plan { detection: SECOND, ..plan };
-        let setup = Setup {
+        let plan = Plan {
+            // A connection times out once its link has been cut for a second.
+            detection: SECOND,
             layout,
             initial_members,
             clock,
@@ -243,10 +242,10 @@ impl CheckedLan {
             backlog_size,
             #[cfg(test)]
             injected_bug: conditions.injected_bug,
-            ..Setup::plain(&plan)
+            ..plan
         };
         let keeps_sent_messages = false;
-        World::with_setup(plan, setup, keeps_sent_messages)
+        World::new(plan, keeps_sent_messages)
     }
 
     pub(super) fn wall(&self) -> WallTime {
@@ -277,14 +276,14 @@ impl CheckedLan {
         while self.oracle.fault.is_none()
             && !self.is_split
             && !is_done(self)
-            && let Some(event) = self.world.next_event(end)
+            && let Some(event) = self.world.next(end)
         {
-            if let SimEvent::Plain(Happening::PeerUp { node, peer }) = &event {
+            if let Happening::PeerUp { node, peer } = &event {
                 self.progress.on_link_up(&self.world, *node, *peer);
             }
             match event.node() {
-                Some(node) => self.step_and_check(node, |world| world.perform_event(event)),
-                None => self.world.perform_event(event),
+                Some(node) => self.step_and_check(node, |world| world.perform(event)),
+                None => self.world.perform(event),
             }
         }
     }
@@ -394,7 +393,7 @@ impl CheckedLan {
             self.losses.on_crash(&self.world, *node);
         }
         if let Act::Restart(node) = perform_act {
-            self.consistency_flags[node] = self.world.setup.consistency_flag;
+            self.consistency_flags[node] = self.world.plan.consistency_flag;
         }
         match perform_act {
             Act::Restart(node) | Act::End(node) | Act::Retire { node, .. } => {
@@ -425,7 +424,7 @@ impl CheckedLan {
         // requests. Restart it with the current flag, as its operator would.
         for node in nodes.iter().filter(|_| location == OFFICE) {
             if self.consistency_flags[*node] == Some(Mode::Strong)
-                && self.world.setup.consistency_flag != Some(Mode::Strong)
+                && self.world.plan.consistency_flag != Some(Mode::Strong)
             {
                 self.restart(*node);
             }
@@ -457,11 +456,11 @@ impl CheckedLan {
         let office_nodes =
             Vec::from_iter(running_nodes.filter(|node| self.locations[*node] == OFFICE));
         let switches_by_flag = self.conditions.switches_by_flag
-            && self.world.setup.consistency_flag.unwrap_or_default() != to
+            && self.world.plan.consistency_flag.unwrap_or_default() != to
             && 2 * office_nodes.len() > self.world.hosts().count();
         if switches_by_flag {
             self.trace(&format!("restarts with --consistency {to}"));
-            self.world.setup.consistency_flag = Some(to);
+            self.world.plan.consistency_flag = Some(to);
             office_nodes
                 .into_iter()
                 .flat_map(|node| [Act::End(node), Act::Restart(node)])
@@ -667,9 +666,9 @@ impl CheckedLan {
     /// Runs the world for `time` without any checker.
     fn advance_unobserved(&mut self, time: Duration) {
         let end = self.world.now() + time;
-        while let Some(event) = self.world.next_event(end) {
+        while let Some(event) = self.world.next(end) {
             self.world.begin_step();
-            self.world.perform_event(event);
+            self.world.perform(event);
         }
     }
 

@@ -217,7 +217,7 @@ impl Oracle {
             let positions = (lines.len() > 1).then_some(positions);
             self.histories
                 .entry(key.to_owned())
-                .or_insert_with(|| KeyHistory::at_level(world.setup.level));
+                .or_insert_with(|| KeyHistory::at_level(world.plan.level));
             self.pending_calls.insert(
                 key.to_owned(),
                 PendingKeyCall { token, call, positions, views: Vec::new(), has_written: false },
@@ -246,7 +246,7 @@ impl Oracle {
             let may_serve = view.is_strong
                 || client_forwards
                 || node == pending.call.client_node
-                || world.setup.layout.is_some();
+                || world.plan.layout.is_some();
             if may_serve && !pending.views.contains(&view) {
                 pending.views.push(view);
             }

@@ -79,7 +79,7 @@ impl Progress {
             // in a mode that has ended. So also check the mode at node 0, which is a server and never leaves.
             let is_strong =
                 [node, 0].iter().all(|it| world.settled_mode(*it) == Some(Mode::Strong));
-            let lacks_ticket = world.setup.layout.is_some() && !is_strong;
+            let lacks_ticket = world.plan.layout.is_some() && !is_strong;
             self.owed_requests.insert(
                 token,
                 OwedRequest { node, key: key.to_owned(), sent_at: world.now(), lacks_ticket },
@@ -157,7 +157,7 @@ fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> boo
         let voters = status.iter().filter(|it| it.mode == Mode::Strong).flat_map(|it| &it.voters);
         let serving_nodes = match host.stored_table().table.placement(shard) {
             Some(placement) => placement.serving().collect(),
-            None => (0..world.setup.initial_members).map(|node| world.id(node)).collect(),
+            None => (0..world.plan.initial_members).map(|node| world.id(node)).collect(),
         };
         let is_strong = status.as_ref().is_some_and(|it| it.mode == Mode::Strong);
         let deciding_voter_sets =

@@ -160,7 +160,7 @@ impl Run {
     fn prepare(&mut self) {
         if self.network == Network::Skewed {
             let error = if self.rng.bool() { 2_000 } else { -2_000 };
-            self.lan.world.setup.wrong_clock = Some((LAPTOP, error));
+            self.lan.world.plan.wrong_clock = Some((LAPTOP, error));
         }
         self.wait(1);
         for (index, (_, pattern)) in PATTERNS.into_iter().enumerate() {
@@ -194,7 +194,7 @@ impl Run {
     }
 
     fn now(&self) -> u64 {
-        self.lan.world.setup.true_wall(self.lan.world.now()).0
+        self.lan.world.plan.true_wall(self.lan.world.now()).0
     }
 
     /// Waits until this many ticks have begun.
@@ -237,7 +237,7 @@ impl Run {
     }
 
     fn send(&mut self, index: usize, node: usize, ops: Vec<Op>) {
-        let sent_at = self.lan.world.setup.wall(node, self.lan.world.now()).0;
+        let sent_at = self.lan.world.plan.wall(node, self.lan.world.now()).0;
         let found = match [sent_at, 0].map(|wall| self.read(index, node, wall).key_type) {
             [Some(_), _] => Found::Live,
             [None, Some(_)] => Found::Expired,

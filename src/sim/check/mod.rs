@@ -365,7 +365,7 @@ impl Checks {
             Happening::Act(Act::Retire { node, .. } | Act::Rebuild(node)) => {
                 self.expected.node = Some(*node);
             }
-            Happening::Act(_) => {}
+            Happening::Act(_) | Happening::Routed { .. } | Happening::Timer(_) => {}
         }
         Ok(())
     }

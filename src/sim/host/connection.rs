@@ -24,7 +24,7 @@ pub(super) struct Connection {
 impl HostContext<'_> {
     /// Submits one client's pipeline.
     pub(in crate::sim) fn submit(&mut self, mut pipeline: Vec<(Token, Command)>) {
-        if self.setup.has_defect(Defect::ReversesPipelines) {
+        if self.plan.has_defect(Defect::ReversesPipelines) {
             pipeline.reverse();
         }
         // A single command on an unpartitioned node has no order to keep.
@@ -49,13 +49,13 @@ impl HostContext<'_> {
     /// Submits a single command, outside any pipeline, to the home replica. An invalid command fails.
     pub(super) fn execute_alone(&mut self, token: Token, command: &Command) {
         let prepared = self.prepare(token, command);
-        let wall = self.setup.wall(self.host.node_index, self.now);
+        let wall = self.plan.wall(self.host.node_index, self.now);
         match prepared.as_ref().and_then(|prepared| prepared.task(wall)) {
             Some(task) => {
                 // A read that follows a write of its client goes through the log. To exercise that path, submit some
                 // reads as if they followed a write. The token's low bits are the request's index in its pipeline, so
                 // this picks the indexes 0, 4, 8 and so on.
-                let is_behind_write = self.setup.logs_some_reads && token.0.is_multiple_of(4);
+                let is_behind_write = self.plan.logs_some_reads && token.0.is_multiple_of(4);
                 self.execute(token, &task, is_behind_write);
             }
             None => {
@@ -79,7 +79,7 @@ impl HostContext<'_> {
         let mut outbound = Outbound::default();
         while let Some((token, command)) = unsent.front() {
             let (token, prepared) = (*token, self.prepare(*token, command));
-            let wall = self.setup.wall(self.host.node_index, self.now);
+            let wall = self.plan.wall(self.host.node_index, self.now);
             let task = prepared.as_ref().and_then(|prepared| prepared.task(wall));
             let task = task.expect("the simulator's own clients send valid commands");
             let site = match (&self.host.partition, self.host.home()) {
@@ -118,7 +118,7 @@ impl HostContext<'_> {
     /// Chooses whether to send a command directly, as a script or as a transaction, and records how to decode its
     /// reply.
     fn prepare(&mut self, token: Token, command: &Command) -> Option<PreparedCommand> {
-        let prepared = command.prepare(self.setup, &mut self.host.rng)?;
+        let prepared = command.prepare(self.plan, &mut self.host.rng)?;
         self.host.pending_commands.insert(token, prepared.reply_format);
         Some(prepared)
     }
@@ -135,8 +135,7 @@ impl HostContext<'_> {
             return false;
         }
         // `dice` seeds the command's random choices.
-        let moment =
-            Moment { wall: self.setup.wall(self.host.node_index, self.now), dice: token.0 };
+        let moment = Moment { wall: self.plan.wall(self.host.node_index, self.now), dice: token.0 };
         let submission = Submission { is_behind_write, ..Submission::new(token, task, moment) };
         let Some(outcome) = shard.submit(self.now, submission, output) else { return true };
         // Queue the immediate outcome like a later one, so that `process_output` delivers both kinds.

@@ -88,7 +88,7 @@ impl HostContext<'_> {
         let Some(stored) = self.host.shard(CONTROL).and_then(StoredTable::read) else { return };
         let mut draft = stored.table.clone();
         edit_table(&mut draft);
-        if draft != stored.table && !self.setup.has_defect(Defect::DropsEdits) {
+        if draft != stored.table && !self.plan.has_defect(Defect::DropsEdits) {
             self.propose(&stored.propose(draft));
         }
     }
@@ -110,10 +110,10 @@ impl HostContext<'_> {
             template: Template::new(
                 layout,
                 self.launch_parameters(),
-                self.setup.clock,
+                self.plan.clock,
                 self.supported_levels(),
             ),
-            agent: NodeAgent::new(node_id, layout, self.setup.consistency_flag, seed),
+            agent: NodeAgent::new(node_id, layout, self.plan.consistency_flag, seed),
             next_pass_at: Some(self.now),
             last_pass_at: self.now,
             proposal: None,
@@ -128,9 +128,9 @@ impl HostContext<'_> {
     /// Runs one pass, and schedules the next. A test may set a `fixed_table`, and the node then has no control shard.
     /// Otherwise the last replica in the list is that of the control shard.
     pub(super) fn reconcile_pass(&mut self) {
-        let (now, setup) = (self.now, self.setup);
+        let (now, plan) = (self.now, self.plan);
         let Host { partition: Some(partition), replicas, .. } = &mut *self.host else { return };
-        let current_pass = match (&setup.fixed_table, replicas.last()) {
+        let current_pass = match (&plan.fixed_table, replicas.last()) {
             (Some(stored), _) => partition.agent.begin_pass_with_table(now, Arc::clone(stored)),
             (None, Some(control)) => partition.agent.begin_pass(now, &control.shard),
             (None, None) => return,
@@ -138,7 +138,7 @@ impl HostContext<'_> {
         let draft = host::follow_table(self, current_pass);
         self.partition().ticket_settings = draft.ticket_settings();
         let (replica_shards, has_control_shard) =
-            (self.replica_shards(), setup.fixed_table.is_none());
+            (self.replica_shards(), plan.fixed_table.is_none());
         if has_control_shard
             && let Some(proposal) = self.partition().agent.propose(now, draft, &replica_shards)
         {
@@ -191,7 +191,7 @@ impl HostContext<'_> {
         outbound: &mut Outbound,
     ) -> bool {
         let (seed, accepts_stale) =
-            (self.host.rng.u64(..), self.setup.has_defect(Defect::ReadsLocally));
+            (self.host.rng.u64(..), self.plan.has_defect(Defect::ReadsLocally));
         let parts = split::split(self.partition().layout, task, seed);
         if may_bypass_route
             && let Split::One(shard) = parts
@@ -241,10 +241,10 @@ impl HostContext<'_> {
     ) -> bool {
         let (now, layout, mut is_local) = (self.now, self.partition().layout, false);
         self.with_route(shard, |route, _| is_local = route.is_local(now));
-        let wall = self.setup.wall(self.host.node_index, now);
+        let wall = self.plan.wall(self.host.node_index, now);
         let Some(replica) = self.host.replica(shard).filter(|_| is_local) else { return false };
         let serves_directly = replica
-            .with_agent(now, self.setup, |agent, context| agent.serves_directly(context.shard));
+            .with_agent(now, self.plan, |agent, context| agent.serves_directly(context.shard));
         if serves_directly != Some(true) {
             return false;
         }
@@ -273,7 +273,7 @@ impl HostContext<'_> {
         let (token, task) =
             (Token(self.partition().last_proposal_token), proposal.operation().into());
         let moment = Moment {
-            wall: self.setup.wall(self.host.node_index, self.now),
+            wall: self.plan.wall(self.host.node_index, self.now),
             dice: self.host.rng.u64(..),
         };
         if let Some(control) = self.host.replica(CONTROL) {
@@ -294,7 +294,7 @@ impl HostContext<'_> {
         if let Event::Message(_, Message::Batch(_)) = event {
             replica.allow_delayed_pushes();
         }
-        replica.with_agent(self.now, self.setup, |agent, context| agent.handle(context, event));
+        replica.with_agent(self.now, self.plan, |agent, context| agent.handle(context, event));
         self.process_output(shard);
     }
 }
@@ -312,19 +312,19 @@ impl host::Host for HostContext<'_> {
 
     fn create(&mut self, shard: ShardId) {
         self.start_replica(shard, None);
-        self.input(shard, Input::Wake(self.setup.wall(self.host.node_index, self.now)));
+        self.input(shard, Input::Wake(self.plan.wall(self.host.node_index, self.now)));
     }
 
     fn reconcile(&mut self, shard: ShardId, draft: &mut Draft) -> Option<ReplicaDisposition> {
         let replica = self.host.replica(shard)?;
-        if self.setup.has_defect(Defect::DiscardsOrphans) {
+        if self.plan.has_defect(Defect::DiscardsOrphans) {
             let count = replica.shard.orphans().count();
             replica.shard.dismiss_orphans(count, &mut replica.output);
         }
         let disposition = replica
-            .with_agent(self.now, self.setup, |agent, context| agent.reconcile(context, draft));
+            .with_agent(self.now, self.plan, |agent, context| agent.reconcile(context, draft));
         self.process_output(shard);
-        disposition.filter(|_| !self.setup.has_defect(Defect::KeepsReplicas))
+        disposition.filter(|_| !self.plan.has_defect(Defect::KeepsReplicas))
     }
 
     fn delete(&mut self, shard: ShardId) {
@@ -341,9 +341,9 @@ impl host::Host for HostContext<'_> {
             return Some(event);
         }
         if let Event::Message(from, Message::Batch(batch)) = &mut event {
-            if self.setup.has_defect(Defect::IgnoresEarlierWrites) {
+            if self.plan.has_defect(Defect::IgnoresEarlierWrites) {
                 batch.after.clear();
-            } else if self.setup.has_defect(Defect::RepeatsBatches) && self.host.rng.u8(..) == 0 {
+            } else if self.plan.has_defect(Defect::RepeatsBatches) && self.host.rng.u8(..) == 0 {
                 self.notify_agent(shard, Event::Message(*from, Message::Batch(batch.clone())));
             }
         }

@@ -28,10 +28,9 @@ use crate::protocol::model::time::Time;
 use crate::protocol::profile::Profile;
 use crate::protocol::strong::SwitchOrder;
 use crate::sim::check::Fault;
-use crate::sim::happening::{Happening, SimEvent, Timer};
+use crate::sim::happening::{Happening, Timer};
 use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of};
 use crate::sim::rig::FAILURE_DETECTION_DELAY;
-use crate::sim::setup::Setup;
 use crate::sim::story::Story;
 use crate::sim::trial::Verdict;
 use crate::sim::world::{World, index_of};
@@ -172,17 +171,17 @@ impl Cluster {
         };
         let plan =
             Plan::without_acts(name, seed, nodes, settings, Wires::Profile(Box::new(profile)));
-        let plan = Plan { detection: FAILURE_DETECTION_DELAY, ..plan };
-        let setup = Setup {
+        let plan = Plan {
+            detection: FAILURE_DETECTION_DELAY,
             layout,
             level,
             uses_stripes,
             has_startup: true,
             sync_time_max: SYNC_TIME_MAX,
-            ..Setup::plain(&plan)
+            ..plan
         };
         let keeps_sent_messages = true;
-        let world = World::with_setup(plan, setup, keeps_sent_messages);
+        let world = World::new(plan, keeps_sent_messages);
         Self {
             verdict: Verdict::new(&world),
             world,
@@ -386,7 +385,7 @@ impl Cluster {
         self.trace_action(format!("switch to {to}"));
         let without = away.into_iter().filter(|_| to == Mode::Strong).map(id_of).collect();
         let order = SwitchOrder { without, ..SwitchOrder::to(to) };
-        let layout = self.world.setup.layout;
+        let layout = self.world.plan.layout;
         if layout.is_some() && !order.without.is_empty() {
             // A left-out member's replicas are moved to other nodes, and back when it returns. Allow for that traffic.
             self.meter.count_request(self.requests.acknowledged_keys().map(|it| it.bytes).sum());
@@ -409,18 +408,16 @@ impl Cluster {
     /// Runs the simulation for `time`, with checks after every step.
     pub fn pass(&mut self, time: Duration) -> Result<(), Fault> {
         let end = self.now() + time;
-        while let Some(event) = self.world.next_event(end) {
-            if let SimEvent::Routed { from, to, frame } = &event {
+        while let Some(event) = self.world.next(end) {
+            if let Happening::Routed { from, to, frame } = &event {
                 self.trace_detail(frame.len(), || {
                     format!("{to} <- {from}: {} routed bytes", frame.len())
                 });
             }
             match (event.node(), event) {
-                (_, SimEvent::Timer(Timer::Client(client))) => self.send_for_client(client)?,
-                (Some(node), event) => {
-                    self.step_and_check(node, |world| world.perform_event(event))?
-                }
-                (None, event) => self.world.perform_event(event),
+                (_, Happening::Timer(Timer::Client(client))) => self.send_for_client(client)?,
+                (Some(node), event) => self.step_and_check(node, |world| world.perform(event))?,
+                (None, event) => self.world.perform(event),
             }
         }
         Ok(())

@@ -22,9 +22,9 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::Mode;
 use crate::sim::check::Fault;
 use crate::sim::rig::FAILURE_DETECTION_DELAY;
-use crate::sim::setup::recent_level;
 use crate::sim::story::Story;
 use crate::sim::trial::Verdict;
+use crate::sim::variation::recent_level;
 
 const MS: Duration = Duration::from_millis(1);
 

@@ -99,7 +99,7 @@ impl Clients {
                 Action::Write(value) => Command::new(["SET", key, value]),
                 // An injected bug, to test the checkers: the reply is that of `DEL`, but the key stays.
                 Action::Delete
-                    if world.setup.has_defect(Defect::SkipsDeletes)
+                    if world.plan.has_defect(Defect::SkipsDeletes)
                         && key.starts_with(DELETE_ONLY) =>
                 {
                     Command::new(["EXISTS", key])

@@ -15,9 +15,9 @@ use crate::protocol::model::level::LEVEL_LATE_WRITES;
 use crate::protocol::profile::Link;
 use crate::sim::defect::Defect;
 use crate::sim::plan::Act;
-use crate::sim::setup::recent_level;
 use crate::sim::story::Story;
 use crate::sim::trial::Verdict;
+use crate::sim::variation::recent_level;
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -169,11 +169,11 @@ impl Scenario {
     /// Runs one seed with nodes that have a bug.
     pub fn run_with_defect(&self, seed: u64, defect: Defect) -> Verdict {
         let mut script = self.script(seed, None);
-        script.setup.defect = Some(defect);
+        script.plan.defect = Some(defect);
         if defect == Defect::DiscardsOrphans {
             // The bug shows only if there are orphans. At this old wire level, late writes are not merged through the
             // log, and become orphans instead.
-            script.setup.level = LEVEL_LATE_WRITES - 1;
+            script.plan.level = LEVEL_LATE_WRITES - 1;
         }
         trial::run(&script, None)
     }
@@ -193,7 +193,7 @@ impl Scenario {
         // `detection` is how long a cut link takes to time out, and `faults_end` is when the load and the faults stop.
         script.plan.detection = MS * rng.u32(200..3_000);
         script.plan.faults_end = MS * rng.u32(4_000..10_000);
-        script.setup.sync_time_max = MS * [3, 3, 3, 60][rng.usize(..4)];
+        script.plan.sync_time_max = MS * [3, 3, 3, 60][rng.usize(..4)];
         let settings = &mut script.plan.settings;
         settings.durability = [Durability::Always, Durability::Interval][rng.usize(..2)];
         settings.interval = MS * [200, 1_000][rng.usize(..2)];
@@ -201,16 +201,16 @@ impl Scenario {
         settings.eager = rng.f64() < 0.8;
         let mut builder = ScriptBuilder { rng, script };
         (self.draw)(&mut builder);
-        let Script { plan, setup, orders, starts_unformed, .. } = &mut builder.script;
-        (setup.wraps_commands, setup.level) = (true, recent_level(seed));
-        setup.is_always_strong = setup.consistency_flag == Some(Mode::Strong)
+        let Script { plan, orders, starts_unformed, .. } = &mut builder.script;
+        (plan.wraps_commands, plan.level) = (true, recent_level(seed));
+        plan.is_always_strong = plan.consistency_flag == Some(Mode::Strong)
             && !orders.iter().any(|(_, order)| matches!(order, OperatorOrder::Switch(_)));
-        setup.draw_wrong_clock(plan);
-        setup.draw_delays(plan);
+        plan.draw_wrong_clock();
+        plan.draw_delays();
         if *starts_unformed {
             // Seed nodes are the ones that new nodes dial. Two of them on different sides of a cut could each start a
             // cluster, so use only one.
-            setup.seed_nodes = 1;
+            plan.seed_nodes = 1;
         }
         builder.script
     }
@@ -224,7 +224,7 @@ struct ScriptBuilder {
 
 impl ScriptBuilder {
     fn start_in_strong_mode(&mut self) -> &mut Self {
-        self.script.setup.consistency_flag = Some(Mode::Strong);
+        self.script.plan.consistency_flag = Some(Mode::Strong);
         self
     }
 
@@ -234,7 +234,7 @@ impl ScriptBuilder {
 
     /// Adds frequent restarts, and makes nodes try to fold origins far more often than a real server.
     fn add_folds(&mut self) -> &mut Self {
-        self.script.setup.fold_interval = Some(MS * self.rng.u32(200..2_000));
+        self.script.plan.fold_interval = Some(MS * self.rng.u32(200..2_000));
         self.script.plan.faults_end *= 2;
         for _ in 0..self.rng.usize(3..12) {
             let (at, node) = (self.random_time(), self.any_node());
@@ -258,7 +258,7 @@ impl ScriptBuilder {
     /// Adds nodes that join, and makes some of the initial members leave.
     fn add_joins_and_leaves(&mut self) -> &mut Self {
         self.add_joins(1..=3);
-        let initial_members = self.script.setup.initial_members;
+        let initial_members = self.script.plan.initial_members;
         // At most two members leave, and enough nodes must remain for all replicas of a shard.
         let spare_node_count = self.script.plan.nodes - self.script.layout.replicas();
         let first_leaver = self.rng.usize(..initial_members);
@@ -312,7 +312,7 @@ impl ScriptBuilder {
         times.sort_unstable();
         let modes = [Mode::Strong, Mode::Eventual].into_iter().cycle();
         // A cluster that starts in strong mode switches to eventual mode first.
-        let modes = modes.skip(usize::from(self.script.setup.consistency_flag.is_some()));
+        let modes = modes.skip(usize::from(self.script.plan.consistency_flag.is_some()));
         self.script.orders.extend(times.into_iter().zip(modes.map(OperatorOrder::Switch)));
         self
     }
@@ -320,7 +320,7 @@ impl ScriptBuilder {
     /// An initial member is down or isolated until the faults end, and is retired meanwhile.
     fn add_retired_absence(&mut self) -> &mut Self {
         let (at, node) =
-            (self.random_time() / 3, self.rng.usize(..self.script.setup.initial_members));
+            (self.random_time() / 3, self.rng.usize(..self.script.plan.initial_members));
         let act = if self.rng.bool() { Act::Crash(node) } else { self.isolating_cut(vec![node]) };
         let retired_at = at + self.random_time() / 3;
         self.script.plan.acts.push((at, act));
@@ -332,7 +332,7 @@ impl ScriptBuilder {
     fn add_missed_switch(&mut self) {
         self.add_joins(2..=2);
         let (at, node) =
-            (self.random_time() / 3, self.rng.usize(..self.script.setup.initial_members));
+            (self.random_time() / 3, self.rng.usize(..self.script.plan.initial_members));
         self.script.plan.faults_end += 5_000 * MS;
         let isolation = self.isolating_cut(vec![node]);
         self.script.plan.acts.push((at, isolation));
@@ -346,7 +346,7 @@ impl ScriptBuilder {
     fn add_destroyed_node(&mut self) {
         self.add_joins(1..=3);
         let (at, node) =
-            (self.random_time() / 2, self.rng.usize(..self.script.setup.initial_members));
+            (self.random_time() / 2, self.rng.usize(..self.script.plan.initial_members));
         // With fewer copies the loss would need `quorumor recover`, so skip it.
         if self.script.layout.replicas() >= 3 {
             self.script.orders.push((at, OperatorOrder::Destroy(node)));
@@ -357,7 +357,7 @@ impl ScriptBuilder {
     /// leaves, and strong mode is requested again. There are at least 6 nodes, so that the control shard has five
     /// voters and survives the loss.
     fn add_lost_voters(&mut self) {
-        let initial_members = self.script.setup.initial_members;
+        let initial_members = self.script.plan.initial_members;
         self.start_in_strong_mode()
             .script
             .plan
@@ -436,7 +436,7 @@ mod tests {
         let scenario = Scenario::named("shards-fold").unwrap();
         let failing_seed = (1..=40).find_map(|seed| {
             let mut script = scenario.script(seed, None);
-            script.setup.injected_bug = InjectedBug::LosesMerges;
+            script.plan.injected_bug = InjectedBug::LosesMerges;
             trial::run(&script, None).fault.map(|_| seed)
         });
         let seed = failing_seed.expect("the defect goes unnoticed");
@@ -464,7 +464,7 @@ mod tests {
         let scenario = Scenario::named(scenario).unwrap();
         let is_caught = |seed: &u64| {
             let mut script = scenario.script(*seed, None);
-            script.setup.injected_bug = bug;
+            script.plan.injected_bug = bug;
             trial::run(&script, None).fault.is_some_and(|it| it.checker == checker)
         };
         let seed = (1..=60).find(is_caught).expect("a seed shows it");

@@ -8,15 +8,12 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::config::Durability;
 use crate::protocol::profile::Link;
 use crate::sim::plan::{Act, Plan, Settings, Wires};
-use crate::sim::setup::Setup;
 
 /// A run. Its times count from the start of the clients' load.
 #[derive(Clone, Debug)]
 pub(super) struct Script {
     /// The links, joins and faults. Its `nodes` includes those that join later.
     pub(super) plan: Plan,
-    /// The nodes' settings beyond those of the plan.
-    pub(super) setup: Setup,
     pub(super) layout: Layout,
     /// The operator's goals, each with the time at which it is given.
     pub(super) orders: Vec<(Duration, OperatorOrder)>,
@@ -46,11 +43,9 @@ impl Script {
         let plan = Plan::without_acts(name, seed, nodes, settings, Wires::Uniform(Arc::new(link)));
         // Even seeds keep no backlog, so that a retired member has to resync when it returns.
         let backlog_size = seed.is_multiple_of(2).then_some(0);
-        let setup =
-            Setup { layout: Some(layout), has_startup: true, backlog_size, ..Setup::plain(&plan) };
+        let plan = Plan { layout: Some(layout), has_startup: true, backlog_size, ..plan };
         Self {
             plan,
-            setup,
             layout,
             orders: Vec::new(),
             move_crash_probability: 0.0,

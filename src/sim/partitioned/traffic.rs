@@ -10,9 +10,9 @@ use crate::protocol::cluster::planner;
 use crate::protocol::cluster::table::{NodeEntry, StoredTable};
 use crate::protocol::profile::Link;
 use crate::protocol::wire::outcome::Token;
+use crate::sim::plan::Plan;
 use crate::sim::plan::id_of;
 use crate::sim::requests::{ClientReply, Command};
-use crate::sim::setup::Setup;
 use crate::sim::world::{World, index_of};
 
 /// The maximum number of nodes, because the network model needs memory for each pair.
@@ -73,11 +73,11 @@ pub fn traffic(nodes: usize, layout: Layout, seed: u64) -> Result<Traffic, Traff
         return Err(TrafficError { nodes, replicas: layout.replicas() });
     }
     let link = Link { latency: Duration::from_micros(500), ..Link::default() };
-    let Script { plan, setup, .. } = Script::new("traffic", seed, nodes, layout, link);
+    let Script { plan, .. } = Script::new("traffic", seed, nodes, layout, link);
     let stored_table = Arc::new(plan_table(nodes, layout));
-    let setup = Setup { fixed_table: Some(Arc::clone(&stored_table)), initial_members: 0, ..setup };
+    let plan = Plan { fixed_table: Some(Arc::clone(&stored_table)), initial_members: 0, ..plan };
     let keeps_sent_messages = false;
-    let mut world = World::with_setup(plan, setup, keeps_sent_messages);
+    let mut world = World::new(plan, keeps_sent_messages);
     (0..nodes).for_each(|node| world.start(node));
     let mut rng = fastrand::Rng::with_seed(seed);
     let writes: Vec<_> = (0..WRITES).map(|it| (rng.usize(..nodes), format!("key{it}"))).collect();
@@ -121,7 +121,7 @@ fn run_for(world: &mut World, time: Duration) -> u64 {
         let replies = world.effects.client_replies.drain(..);
         acknowledged_count +=
             replies.filter(|(_, it)| matches!(it, ClientReply::Answer(_, Some(_)))).count() as u64;
-        let Some(event) = world.next_event(end) else { return acknowledged_count };
-        world.perform_event(event);
+        let Some(event) = world.next(end) else { return acknowledged_count };
+        world.perform(event);
     }
 }

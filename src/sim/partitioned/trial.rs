@@ -35,7 +35,7 @@ use crate::sim::check::Fault;
 use crate::sim::defect::Defect;
 use crate::sim::disk::SYNC_INTERVAL;
 use crate::sim::guarantees::GuaranteeChecker;
-use crate::sim::happening::{Happening, SimEvent, Timer};
+use crate::sim::happening::{Happening, Timer};
 use crate::sim::host::PlacementReport;
 use crate::sim::linearizable::Action;
 use crate::sim::plan::Act;
@@ -105,7 +105,7 @@ pub(super) fn run(script: &Script, story: Option<&mut Story>) -> Verdict {
         switch_count: 0,
     };
     let keeps_sent_messages = false;
-    let world = World::with_setup(script.plan.clone(), script.setup.clone(), keeps_sent_messages);
+    let world = World::new(script.plan.clone(), keeps_sent_messages);
     run_with_checker(checker, world, story)
 }
 
@@ -249,7 +249,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
     fn send_and_wait(&mut self, node: usize, requests: Vec<Request>) -> Result<(), Fault> {
         let client = self.checker.clients.connect(&self.world, node);
         self.checker.fixed_pipeline = Some(requests);
-        self.step(SimEvent::Timer(Timer::Client(to_u32(client))))?;
+        self.step(Happening::Timer(Timer::Client(to_u32(client))))?;
         self.wait_until(Self::check_answered)
     }
 
@@ -270,7 +270,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
         if operator.has_pending_departure(&self.world) {
             return Err("a node has not left".to_owned());
         }
-        match operator.requested_mode.or(script.setup.consistency_flag) {
+        match operator.requested_mode.or(script.plan.consistency_flag) {
             Some(mode) if mode != latest_table.table.mode => Err(format!("the mode is not {mode}")),
             _ => self.check_answered(),
         }
@@ -284,7 +284,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
         let (world, PartitionedChecker { script, clients, latest_table, .. }) =
             (&self.world, &mut self.checker);
         let shards = world.hosts().flat_map(|(_, host)| host.data_shards());
-        let orphans = ExcusedWrites::from_orphans(&world.setup, shards.map(|(_, shard)| shard));
+        let orphans = ExcusedWrites::from_orphans(&world.plan, shards.map(|(_, shard)| shard));
         outcome::check(&clients.records.all, first_final_read, &orphans)?;
         replies::check(script, &clients.records)?;
         let id = script.layout.shard_of(streams::KEY.as_bytes());
@@ -388,7 +388,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
     fn on_reply(&mut self, token: Token, mut reply: ClientReply) -> Result<(), Violation> {
         let (records, record_index) = (&mut self.checker.clients.records, token.0 as usize);
         // An injected bug, to test the checkers.
-        if self.world.setup.has_defect(Defect::AnswersNilForErrors)
+        if self.world.plan.has_defect(Defect::AnswersNilForErrors)
             && !matches!(reply, ClientReply::Answer(..))
             && records.all[record_index].operation.action == Action::Read
         {

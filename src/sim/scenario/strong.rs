@@ -127,7 +127,7 @@ impl PlanBuilder {
         let starts = initial_mode == Mode::Strong;
         let voters = [1, 3, 3, 3, 5][self.rng.usize(..5)];
         let non_voters = [0, 0, 1, 2][self.rng.usize(..4)];
-        self.plan.nodes = self.nodes_wanted.unwrap_or(voters + non_voters);
+        self.plan.set_nodes(self.nodes_wanted.unwrap_or(voters + non_voters));
         let voters = voters.min(self.plan.nodes);
         let settings = &mut self.plan.settings;
         // `starts` makes the cluster start in strong mode. `is_judged` makes the checkers require the whole history to
@@ -228,7 +228,7 @@ fn log_away(builder: &mut PlanBuilder) {
 fn log_alone(builder: &mut PlanBuilder) {
     builder.set_up_cluster(Mode::Strong);
     let two_or_three = builder.rng.usize(2..4);
-    builder.plan.nodes = builder.nodes_wanted.unwrap_or(two_or_three);
+    builder.plan.set_nodes(builder.nodes_wanted.unwrap_or(two_or_three));
     if let Some(strong) = &mut builder.plan.settings.strong {
         // Asking for two voters gives one, because an even number tolerates no more failures than the odd number below
         // it.
@@ -369,7 +369,7 @@ fn log_flip_flop(builder: &mut PlanBuilder) {
 /// One voter bootstraps the log. The other nodes join one after another, and then all but one leave.
 fn log_grows(builder: &mut PlanBuilder) {
     builder.set_up_cluster(Mode::Strong);
-    builder.plan.nodes = builder.nodes_wanted.unwrap_or(5);
+    builder.plan.set_nodes(builder.nodes_wanted.unwrap_or(5));
     if let Some(strong) = &mut builder.plan.settings.strong {
         // The first node bootstraps with this target, although it is alone.
         strong.voters = 5;
@@ -461,7 +461,7 @@ fn toggle_without(builder: &mut PlanBuilder) {
     builder.set_up_cluster(Mode::Eventual);
     builder.plan.settings.durability = Durability::Always;
     if builder.plan.nodes < 3 {
-        builder.plan.nodes = builder.nodes_wanted.unwrap_or(3);
+        builder.plan.set_nodes(builder.nodes_wanted.unwrap_or(3));
     }
     let writes = builder.rng.usize(50..200);
     builder.add_single_writer_load(writes);
@@ -524,8 +524,9 @@ fn log_brief(builder: &mut PlanBuilder) {
 fn voters_brief(builder: &mut PlanBuilder) {
     builder.set_up_cluster(Mode::Strong);
     if let Some(strong) = builder.plan.settings.strong.as_mut().filter(|strong| strong.voters < 3) {
-        builder.plan.nodes = builder.nodes_wanted.unwrap_or(3);
-        strong.voters = 3.min(builder.plan.nodes);
+        let nodes = builder.nodes_wanted.unwrap_or(3);
+        strong.voters = 3.min(nodes);
+        builder.plan.set_nodes(nodes);
     }
     builder.set_up_brief_run();
     let (at, loss) = (builder.random_time(), VOTER_LOSSES[builder.rng.usize(..3)]);

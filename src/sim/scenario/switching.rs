@@ -109,7 +109,7 @@ impl PlanBuilder {
         self.shorten_run();
         self.plan.faults_end += 3_000 * MS;
         if self.plan.nodes < nodes_min {
-            self.plan.nodes = self.nodes_wanted.unwrap_or(nodes_min);
+            self.plan.set_nodes(self.nodes_wanted.unwrap_or(nodes_min));
         }
         if let Some(strong) = &mut self.plan.settings.strong {
             strong.voters = strong.voters.max(3).min(self.plan.nodes);

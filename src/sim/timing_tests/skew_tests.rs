@@ -23,7 +23,7 @@ impl TimingCluster {
     /// a clock can be an hour behind.
     fn eventual(nodes: usize, replicas: Option<usize>) -> Self {
         let layout = replicas.map(|replicas| Layout::new(1, replicas).unwrap());
-        let mut cluster = Self::start(nodes, None, "lan", |setup| setup.layout = layout);
+        let mut cluster = Self::start(nodes, None, "lan", |plan| plan.layout = layout);
         (0..nodes).for_each(|node| cluster.act(Act::Crash(node)));
         cluster.advance(2 * HOUR);
         (0..nodes).for_each(|node| cluster.act(Act::Restart(node)));
@@ -38,7 +38,7 @@ impl TimingCluster {
 
     /// Steps one node's clock to this error, and lets the cluster notice.
     fn set_clock(&mut self, node: usize, error_milliseconds: i64) {
-        self.world.setup.wrong_clock = Some((node, error_milliseconds));
+        self.world.plan.wrong_clock = Some((node, error_milliseconds));
         self.advance(3 * SECOND);
     }
 
@@ -132,7 +132,7 @@ fn a_step_counts_at_once_and_a_reading_ends_with_its_link() {
     let set = "SET session 1 EX 1800";
     for replicas in [None, Some(3)] {
         let mut cluster = TimingCluster::eventual(3, replicas);
-        cluster.world.setup.wrong_clock = Some((0, -HOUR_MILLISECONDS));
+        cluster.world.plan.wrong_clock = Some((0, -HOUR_MILLISECONDS));
         cluster.refusal(0, set);
         (1..3).for_each(|node| cluster.act(Act::Crash(node)));
         cluster.advance(3 * SECOND);
@@ -160,7 +160,7 @@ fn no_lock_is_granted_beside_a_slow_clock_and_an_unknown_one() {
         let nodes = [slow, right, cluster.non_voter];
         (0..4).for_each(|node| cluster.act(Act::Crash(node)));
         cluster.advance(2 * HOUR);
-        cluster.world.setup.wrong_clock = Some((slow, -HOUR_MILLISECONDS));
+        cluster.world.plan.wrong_clock = Some((slow, -HOUR_MILLISECONDS));
         nodes.iter().for_each(|node| cluster.act(Act::Restart(*node)));
         cluster.advance(5 * SECOND);
         for node in nodes {

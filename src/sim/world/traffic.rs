@@ -17,7 +17,7 @@ use crate::protocol::wire::boundary::Packet;
 use crate::protocol::wire::boundary::{Lane, Send};
 use crate::protocol::wire::codec;
 use crate::protocol::wire::message::{Envelope, Message};
-use crate::sim::happening::{Happening, SimEvent};
+use crate::sim::happening::Happening;
 use crate::sim::network::Sending;
 use crate::sim::plan::{Delivery, id_of};
 use crate::sim::schedule::{MessageBody, MessageInFlight, Payload, Scheduled, to_u32};
@@ -51,7 +51,7 @@ impl World {
     fn send_replication(&mut self, from: usize, send: Send) {
         let mut envelope = send.envelope;
         // As in the server, a message carries the wire level of its link.
-        envelope.version = self.setup.level;
+        envelope.version = self.plan.level;
         #[cfg(test)]
         if let Some(tamper) = &mut self.tamper
             && let Some(shard) = self.nodes[from].host.as_ref().and_then(|host| host.home())
@@ -97,10 +97,7 @@ impl World {
         let transfers = &host.transfers;
         // To start quickly, a large world connects its nodes without telling their transfers (`assume_links`). So
         // register the link here, before it is used.
-        transfers.link_up(
-            id_of(to),
-            self.setup.link_properties(&self.plan.wires, self.network.round_trip(from, to)),
-        );
+        transfers.link_up(id_of(to), self.plan.link_properties(self.network.round_trip(from, to)));
         let (frame, _receipt) = transfers.offer(self.monotonic_time(from), id_of(to), outline)?;
         Some(MessageBody::Transfer(frame))
     }
@@ -186,7 +183,7 @@ impl World {
 
     /// Handles an arrival, and returns the event for its receiver. Returns `None` if the message is lost, waits at a
     /// paused node, or is a transfer frame that completes no message.
-    pub(super) fn deliver(&mut self, in_flight: MessageInFlight) -> Option<SimEvent> {
+    pub(super) fn deliver(&mut self, in_flight: MessageInFlight) -> Option<Happening> {
         let (from, to) = (in_flight.from as usize, in_flight.to as usize);
         let is_same_connection = self.network.connection_number(from, to) == in_flight.connection
             && self.network.is_connected(from, to);
@@ -202,7 +199,7 @@ impl World {
                 return None;
             }
             MessageBody::Transfer(frame) => self.receive_transfer(from, to, &frame)?,
-            MessageBody::Routed(frame) => SimEvent::Routed { from, to, frame },
+            MessageBody::Routed(frame) => Happening::Routed { from, to, frame },
             MessageBody::Replication(payload) => self.message_event(
                 from,
                 to,
@@ -215,7 +212,7 @@ impl World {
 
     /// Passes a frame to the receiver's transfers. Returns the first message that the frame completes, and schedules
     /// the others.
-    fn receive_transfer(&mut self, from: usize, to: usize, frame: &[u8]) -> Option<SimEvent> {
+    fn receive_transfer(&mut self, from: usize, to: usize, frame: &[u8]) -> Option<Happening> {
         self.trace(to, |it, now| it.record_received_frame(now, id_of(from), frame));
         let now = self.monotonic_time(to);
         let host = self.nodes[to].host.as_mut()?;
@@ -234,7 +231,7 @@ impl World {
             // replication message can have, so it fails to decode here.
             let event = match codec::decode(&frame) {
                 Ok(envelope) => self.message_event(from, to, envelope),
-                Err(_) => SimEvent::Routed { from, to, frame: Arc::new(frame) },
+                Err(_) => Happening::Routed { from, to, frame: Arc::new(frame) },
             };
             match first_event {
                 None => first_event = Some(event),
@@ -246,10 +243,10 @@ impl World {
 
     /// Returns the event for a replication message that has arrived. First fires the plan's fault triggers that wait
     /// for this message.
-    fn message_event(&mut self, from: usize, to: usize, envelope: Envelope) -> SimEvent {
+    fn message_event(&mut self, from: usize, to: usize, envelope: Envelope) -> Happening {
         if let Message::Strong(message) = &envelope.message {
             self.fire_triggers(from, to, message);
         }
-        Happening::Message { from, to, envelope }.into()
+        Happening::Message { from, to, envelope }
     }
 }

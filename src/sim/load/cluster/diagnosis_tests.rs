@@ -16,7 +16,7 @@ fn diagnose(cluster: &Cluster, node: usize) -> Diagnosis {
     let (host, world) = (cluster.world.host(node).unwrap(), &cluster.world);
     let (home, stored) = (host.home().unwrap(), host.stored_table());
     let overview =
-        world.setup.layout.map(|it| Overview::of(home, stored.clone(), it, Mode::Eventual));
+        world.plan.layout.map(|it| Overview::of(home, stored.clone(), it, Mode::Eventual));
     let mut diagnoser = Diagnoser::new(home, overview.as_ref(), world.now());
     for (id, replica) in host.data_shards() {
         if stored.table.placement(id).and_then(|it| it.role(id_of(node))) == Some(Role::Serving) {

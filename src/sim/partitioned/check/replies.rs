@@ -31,7 +31,7 @@ pub(in crate::sim::partitioned) fn check(
             }
         }
     }
-    if !script.setup.is_always_strong {
+    if !script.plan.is_always_strong {
         // A run with mode switches must be linearizable within each period of strong mode.
         return periods::check(&records.all).map_err(|what| ("linearizable", what));
     }

@@ -94,10 +94,10 @@ pub(in crate::sim::partitioned) fn collect_status(
     world: &World,
     observer: usize,
 ) -> Option<(Overview, Reports)> {
-    let (host, setup) = (world.host(observer)?, &world.setup);
+    let (host, plan) = (world.host(observer)?, &world.plan);
     let (stored, consistency_flag) =
-        (host.stored_table(), setup.consistency_flag.unwrap_or_default());
-    let overview = Overview::of(host.shard(CONTROL)?, stored, setup.layout?, consistency_flag);
+        (host.stored_table(), plan.consistency_flag.unwrap_or_default());
+    let overview = Overview::of(host.shard(CONTROL)?, stored, plan.layout?, consistency_flag);
     let report = |id: &NodeId| {
         let host = world.host(index_of(*id)).filter(|_| world.is_responsive(index_of(*id)))?;
         let now = world.monotonic_time(index_of(*id));
@@ -105,7 +105,7 @@ pub(in crate::sim::partitioned) fn collect_status(
             let mut report = ReplicaReport::of(shard, now, wall_at(now));
             // `owes_vote` says that the replica has yet to become a voter. This injected bug hides that, to test the
             // checker.
-            report.owes_vote &= !setup.has_defect(Defect::HidesVoters);
+            report.owes_vote &= !plan.has_defect(Defect::HidesVoters);
             (id, report)
         };
         let (version, replicas) =
@@ -114,7 +114,7 @@ pub(in crate::sim::partitioned) fn collect_status(
     };
     let mut reports = Reports(overview.up.iter().filter_map(report).collect());
     // This injected bug drops the other nodes' reports, and with them the news of their missing links.
-    reports.0.retain(|node, _| *node == id_of(observer) || !setup.has_defect(Defect::HidesLinks));
+    reports.0.retain(|node, _| *node == id_of(observer) || !plan.has_defect(Defect::HidesLinks));
     Some((overview, reports))
 }
 
