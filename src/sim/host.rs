@@ -39,7 +39,7 @@ use crate::protocol::model::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
-use crate::protocol::shard::narration::trace::Trace;
+use crate::protocol::shard::narration::recording::Recording;
 use crate::protocol::shard::recovery::Recovery;
 use crate::protocol::strong::SwitchOrder;
 use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
@@ -72,7 +72,7 @@ pub(super) struct Host {
     /// The round-trip times that have changed since a replica last heard of them. `HostContext::wake` passes them on.
     changed_round_trips: Vec<(ShardId, NodeId, Duration)>,
     /// Present while `compare` observes the node.
-    pub(super) trace: Option<Box<Trace>>,
+    pub(super) trace: Option<Box<Recording>>,
 }
 
 /// A host, borrowed with the context that it needs to handle one input.

@@ -23,7 +23,7 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::copies::Copies;
-use crate::protocol::shard::narration::recording::{Note, Timeline};
+use crate::protocol::shard::narration::recording::{Note, Recording, Timeline};
 use crate::protocol::state::clock::Clock;
 use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::event::Event;
@@ -147,7 +147,7 @@ impl Rig {
     }
 
     pub(crate) fn start_trace(&mut self, node: usize) {
-        self.world.replace_trace(node, Some(Box::default()));
+        self.world.replace_trace(node, Some(Box::new(Recording::trace())));
     }
 
     /// Adds a note to a node's trace.

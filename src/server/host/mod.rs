@@ -16,6 +16,7 @@ pub(crate) mod listeners;
 mod memory;
 pub(super) mod offload;
 pub(crate) mod pending;
+pub(crate) mod recorder;
 mod send;
 pub(crate) mod stopping;
 mod tracer;
@@ -87,7 +88,7 @@ pub(crate) struct Host {
     /// The large writes that are on their way to peers.
     pub(crate) in_flight: in_flight::InFlight,
     pub(crate) transfers: Transfers,
-    pub(crate) tracer: tracer::Tracer,
+    pub(crate) tracer: recorder::Recorder,
     calls: Calls,
     /// Receives the events while `compare` measures.
     recorder: Mutex<Option<Arc<dyn Recording>>>,
@@ -126,7 +127,7 @@ impl Host {
             pending: Pending::default(),
             memory: Memory::default(),
             stopping: Stopping::default(),
-            tracer: tracer::Tracer::default(),
+            tracer: recorder::Recorder::default(),
             recorder: Mutex::default(),
             is_recording: AtomicBool::new(false),
             sent: SentCounters::default(),

@@ -1,10 +1,7 @@
-//! Keeps a node's `Trace` while `compare` has asked for one, and notes in it what no message shows: packets that QUIC
+//! Keeps a node's trace while `compare` has asked for one, and notes in it what no message shows: packets that QUIC
 //! has lost, and times in which the process did not run.
-//!
-//! At other times each hook costs one atomic load, and no memory is held.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,8 +10,7 @@ use super::Host;
 use crate::lock::Mutex;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
-use crate::protocol::shard::narration::recording::{Note, Timeline};
-use crate::protocol::shard::narration::trace::Trace;
+use crate::protocol::shard::narration::recording::{Note, Recording, Timeline};
 
 /// How long a trace that nobody collects is kept, at most.
 const TIME_MAX: Duration = Duration::from_secs(600);
@@ -28,42 +24,16 @@ const TICKS_PER_LOSS_COUNT: usize = 20;
 /// The tracing nodes of this process, which share one thread. It runs while there are any.
 static WATCHED: Mutex<Vec<Watched>> = Mutex::new(Vec::new());
 
-#[derive(Default)]
-pub(crate) struct Tracer {
-    is_on: AtomicBool,
-    /// The trace, and when it ends.
-    current: Mutex<Option<(Trace, Time)>>,
-}
-
 struct Watched {
     host: Weak<Host>,
     /// The packets that each link had lost at the last count.
     lost: BTreeMap<NodeId, u64>,
 }
 
-impl Tracer {
-    /// Calls `write` if there is a trace. Ends the trace instead if its time is up.
-    #[inline]
-    pub(crate) fn record(&self, now: impl FnOnce() -> Time, write: impl FnOnce(&mut Trace, Time)) {
-        if !self.is_on.load(Ordering::Relaxed) {
-            return;
-        }
-        let (now, mut current) = (now(), self.current.lock());
-        current.take_if(|(_, ends_at)| *ends_at <= now);
-        match &mut *current {
-            Some((trace, _)) => write(trace, now),
-            None => self.is_on.store(false, Ordering::Relaxed),
-        }
-    }
-}
-
 impl Host {
     /// Begins a new trace, which is dropped after `time`.
     pub(crate) fn start_trace(self: &Arc<Self>, time: Duration) {
-        let mut current = self.tracer.current.lock();
-        *current = Some((Trace::default(), self.now() + time.min(TIME_MAX)));
-        self.tracer.is_on.store(true, Ordering::Relaxed);
-        drop(current);
+        self.tracer.start_trace(self.now() + time.min(TIME_MAX));
         let (host, mut watched) = (Arc::downgrade(self), WATCHED.lock());
         if watched.is_empty() && thread::Builder::new().name("trace".into()).spawn(watch).is_err() {
             return;
@@ -74,13 +44,16 @@ impl Host {
 
     /// Ends the trace, and returns its notes.
     pub(crate) fn finish_trace(&self) -> Option<Timeline> {
-        self.tracer.current.lock().take().map(|(trace, _)| trace.finish(self.now()))
+        self.tracer.finish(self.now())
     }
 
     /// Calls `write` with the present time, if there is a trace.
     #[inline]
-    pub(crate) fn trace(&self, write: impl FnOnce(&mut Trace, Time)) {
-        self.tracer.record(|| self.now(), write);
+    pub(crate) fn trace(&self, write: impl FnOnce(&mut Recording, Time)) {
+        if self.tracer.is_on() {
+            let now = self.now();
+            self.tracer.record(now, |trace| write(trace, now));
+        }
     }
 
     fn lost_packets(&self) -> BTreeMap<NodeId, u64> {
@@ -114,7 +87,7 @@ fn watch() {
                 }
             }
             index += 1;
-            host.tracer.is_on.load(Ordering::Relaxed)
+            host.tracer.is_on()
         });
         if watched.is_empty() {
             return;

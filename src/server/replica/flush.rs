@@ -81,11 +81,11 @@ impl Replica {
             // A node that `quorumor dev` shows as stopped still runs, and only its packets are dropped. Its timeline
             // must not show those messages as sent.
             let sends = if self.host.net().is_offline() { &[][..] } else { &output.send };
-            recording.record_output(now, shard, sends);
+            recording.record_output(now, shard, &output.events, sends);
         });
         self.host
             .tracer
-            .record(|| now, |it, now| it.record_output(now, shard, &output.events, &output.send));
+            .record(now, |it| it.record_output(now, shard, &output.events, &output.send));
         output.send.drain(..).for_each(|send| self.send_paced(send));
         if !output.packets.is_empty() {
             self.host.send_packets(std::mem::take(&mut output.packets));

@@ -240,9 +240,7 @@ impl Replica {
         let is_message = matches!(input, Input::Message(..));
         if let Input::Message(peer, envelope) = &input {
             self.recorder.record(now, |it| it.record_received(now, *peer, &envelope.message));
-            self.host
-                .tracer
-                .record(|| now, |it, now| it.record_received(now, *peer, &envelope.message));
+            self.host.tracer.record(now, |it| it.record_received(now, *peer, &envelope.message));
         }
         // A timer's input carries the wall-clock time. Read that again, since the input may have waited in the inbox.
         let input = if let Input::Wake(_) = input { Input::Wake(wall()) } else { input };

@@ -24,7 +24,6 @@ pub(crate) mod placed;
 pub(crate) mod progress;
 pub(crate) mod queries;
 pub(crate) mod reads;
-mod recorder;
 pub(crate) mod sharing;
 mod timers;
 pub(crate) mod turns;
@@ -42,7 +41,6 @@ use self::durable::unsynced::Unsynced;
 use self::events::EventLog;
 use self::inbox::Inbox;
 use self::placed::DataShardState;
-use self::recorder::Recorder;
 use self::sharing::Sharing;
 use self::timers::Deadlines;
 use super::host::pending::Mailboxes;
@@ -61,6 +59,7 @@ use crate::protocol::shard::narration::recording::{Note, Timeline};
 use crate::protocol::store::{Limit, Reader};
 use crate::protocol::wire::boundary::{Input, Output, Reply};
 use crate::protocol::wire::message::Envelope;
+use crate::server::host::recorder::Recorder;
 use crate::storage::Estimate;
 use crate::task;
 
@@ -251,7 +250,7 @@ impl Replica {
 
     /// Adds a note to the node's trace, if it has one.
     pub(crate) fn record(&self, now: Time, note: impl Fn() -> Note) {
-        self.host.tracer.record(|| now, |trace, now| trace.record(now, note));
+        self.host.tracer.record(now, |trace| trace.record(now, note));
     }
 
     pub(crate) fn peer_down(&self, peer: NodeId) {

@@ -120,7 +120,7 @@ pub(crate) enum Command {
     Notes,
     /// Drops the phase's operations that have not been issued yet.
     Stop,
-    /// Records a `Trace` of the whole node for this long.
+    /// Records a trace of the whole node for this long.
     Trace(Duration),
     /// Returns [`Outcome::Capacity`]; needs no session.
     Capacity,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{Sent, World, index_of};
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::cutting::cut;
-use crate::protocol::shard::narration::trace::Trace;
+use crate::protocol::shard::narration::recording::Recording;
 use crate::protocol::transfer::{Actions, MessageSplitter, Outline, TICK};
 use crate::protocol::wire::boundary::Packet;
 use crate::protocol::wire::boundary::{Lane, Send};
@@ -145,13 +145,13 @@ impl World {
     pub(in crate::sim) fn replace_trace(
         &mut self,
         node: usize,
-        trace: Option<Box<Trace>>,
-    ) -> Option<Box<Trace>> {
+        trace: Option<Box<Recording>>,
+    ) -> Option<Box<Recording>> {
         std::mem::replace(&mut self.nodes[node].host.as_mut()?.trace, trace)
     }
 
     /// Calls `write` with a node's trace and time, if it has a trace.
-    pub(in crate::sim) fn trace(&mut self, node: usize, write: impl FnOnce(&mut Trace, Time)) {
+    pub(in crate::sim) fn trace(&mut self, node: usize, write: impl FnOnce(&mut Recording, Time)) {
         let now = self.monotonic_time(node);
         if let Some(trace) = self.nodes[node].host.as_mut().and_then(|it| it.trace.as_mut()) {
             write(trace, now);

@@ -11,7 +11,7 @@ use crate::lab::results::explanation::{
     Evidence, Explanation, FollowingRead, PeerNotes, RoundTrips,
 };
 use crate::lab::run::explain::{Pings, trace_time};
-use crate::protocol::shard::narration::trace::NOTES_MAX;
+use crate::protocol::shard::narration::recording::TRACED_NOTES_MAX;
 use crate::server::rpc::probe::{Command, Outcome, Step, VALUE_HEAD_BYTES};
 
 impl<R: MemberRpc> Runner<'_, R> {
@@ -41,7 +41,8 @@ impl<R: MemberRpc> Runner<'_, R> {
     ) -> Result<Vec<PeerNotes>, AttachError> {
         let (live, ids, names) =
             (self.session.live_peers(), self.session.ids(), self.session.names());
-        let mut outcomes = self.request_in_batches(&live, NOTES_MAX, |_| Command::Notes).await?;
+        let mut outcomes =
+            self.request_in_batches(&live, TRACED_NOTES_MAX, |_| Command::Notes).await?;
         let notes = live.into_iter().filter_map(|peer| {
             let timeline = match outcomes.remove(&peer) {
                 Some(Outcome::Notes(timeline)) => timeline,

@@ -8,7 +8,6 @@
 mod commands;
 mod messages;
 pub(crate) mod recording;
-pub(crate) mod trace;
 
 use serde::{Deserialize, Serialize};
 

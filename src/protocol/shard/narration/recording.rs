@@ -1,4 +1,4 @@
-//! Records a replica's timeline, for the dashboard.
+//! Records a timeline: of a replica for the dashboard, or of a whole node for `compare`.
 //!
 //! Each entry (a *note*) has the time of the input that caused it. So a note with the time of the last `Received` note
 //! before it is an effect of that message.
@@ -7,22 +7,33 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
 
-use super::{Narration, Position, Slot, pairing_id};
+use super::{Kind, Narration, Position, Slot, pairing_id};
+use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
+use crate::protocol::transfer::{VALUE_BYTES_MIN, is_frame as is_transfer};
 use crate::protocol::wire::boundary::Send;
-use crate::protocol::wire::message::Message;
+use crate::protocol::wire::codec;
+use crate::protocol::wire::event::Event;
+use crate::protocol::wire::message::{Envelope, Message};
 
-/// How far back the notes reach.
-pub(crate) const HISTORY: Duration = Duration::from_secs(60);
+/// How far back a view reaches.
+const HISTORY: Duration = Duration::from_secs(60);
 
-/// How many notes are kept: about 2 MB.
+/// How many notes a view keeps: about 2 MB.
 pub(crate) const NOTES_MAX: usize = 6_000;
 
-/// The most notes recorded per second, so that a viewer cannot slow a busy node.
+/// How many notes a trace holds: about 3 MB.
+pub(crate) const TRACED_NOTES_MAX: usize = 24_000;
+
+/// How many leading bytes of a frame identify it, with its length.
+const IDENTIFYING_BYTES: usize = 96;
+
+/// The most notes that a view records per second, so that a viewer cannot slow a busy node.
 const RATE_MAX: u32 = 2_000;
 
 /// The notes after a cursor.
@@ -32,7 +43,7 @@ pub(crate) struct Timeline {
     pub(crate) now: Duration,
     /// The cursor for the next request.
     pub(crate) cursor: u64,
-    /// Whether the recorder's rate limit has recently dropped notes.
+    /// Whether a limit has recently dropped notes.
     pub(crate) has_gaps: bool,
     pub(crate) notes: Vec<(Duration, Note)>,
 }
@@ -40,14 +51,14 @@ pub(crate) struct Timeline {
 /// One timeline entry. `identity` is a number derived from the message, which pairs a `Sent` note with the `Received`
 /// notes of other members. `narration` is the message in plain words.
 ///
-/// Only a `Trace` has the variants from `Request` on.
+/// Only a trace has the variants from `Request` on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Note {
     Sent {
         to: Vec<NodeId>,
         identity: u32,
         narration: Narration,
-        /// Present only in a `Trace`.
+        /// Present only in a trace.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         bytes: Option<usize>,
     },
@@ -91,9 +102,19 @@ pub(crate) enum Note {
     Stalled(Duration),
 }
 
-/// The latest notes of one replica.
+/// What a recording is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Purpose {
+    /// The latest notes of one replica, with text and positions, for the dashboard.
+    View,
+    /// The first notes of a node, with sizes and without text, to account for the time of `compare`'s writes.
+    Trace,
+}
+
+/// A bounded list of notes.
 #[derive(Debug)]
 pub(crate) struct Recording {
+    purpose: Purpose,
     notes: VecDeque<(Time, Note)>,
     /// The cursor after the last note. It rises by one with each note.
     cursor: u64,
@@ -108,8 +129,9 @@ pub(crate) struct Recording {
 }
 
 impl Recording {
-    pub(crate) fn new(now: Time, first_cursor: u64) -> Self {
+    pub(crate) fn view(now: Time, first_cursor: u64) -> Self {
         Self {
+            purpose: Purpose::View,
             notes: VecDeque::new(),
             cursor: first_cursor,
             window_start: now,
@@ -119,8 +141,12 @@ impl Recording {
         }
     }
 
-    /// Adds a note, unless the rate limit is reached.
-    fn record(&mut self, now: Time, note: impl FnOnce() -> Note) {
+    pub(crate) fn trace() -> Self {
+        Self { purpose: Purpose::Trace, ..Self::view(Time::START, 0) }
+    }
+
+    /// Adds a note, unless a limit is reached.
+    pub(crate) fn record(&mut self, now: Time, note: impl FnOnce() -> Note) {
         if self.admits(now) {
             self.push(now, note());
         }
@@ -131,19 +157,57 @@ impl Recording {
         self.record(now, || Note::Received { from, identity: pairing_id(message) });
     }
 
-    /// Records the shard's position after an input, and the messages that it sends.
-    pub(crate) fn record_output(&mut self, now: Time, shard: &Shard, sends: &[Send]) {
-        if self.admits(now) {
+    /// Records the effects of an input, and then the messages that the shard sends. A view takes the shard's position
+    /// as the effect, and a trace the writes that have become visible.
+    pub(crate) fn record_output(
+        &mut self,
+        now: Time,
+        shard: &Shard,
+        events: &[Event],
+        sends: &[Send],
+    ) {
+        let (is_trace, mode) = (self.purpose == Purpose::Trace, shard.mode());
+        if is_trace {
+            let is_voter = mode == Mode::Strong && shard.strong.log().group().is_some();
+            let slot = is_voter.then(|| shard.strong.hard_state().ledger.slot);
+            for event in events {
+                if let Event::Visible { stamp, .. } = *event {
+                    self.record(now, || Note::Stored { stamp, slot });
+                }
+            }
+        } else if self.admits(now) {
             self.record_position(now, shard);
         }
+        let narrate = if is_trace { Narration::without_text } else { Narration::of };
         for Send { to, envelope, .. } in sends {
             self.record(now, || Note::Sent {
                 to: to.to_vec(),
                 identity: pairing_id(&envelope.message),
-                narration: Narration::of(&envelope.message, shard.mode()),
-                bytes: None,
+                narration: narrate(&envelope.message, mode),
+                bytes: is_trace.then(|| length_of(envelope)),
             });
         }
+    }
+
+    /// Records an encoded frame that belongs to a transfer, or else is a routed message.
+    pub(crate) fn record_sent_frame(&mut self, now: Time, to: NodeId, frame: &[u8]) {
+        let (identity, bytes) = (identity_of(frame), frame.len());
+        self.record(now, || match is_transfer(frame) {
+            true => Note::SentPiece { to, identity, bytes },
+            false => {
+                let narration = Narration::new(Kind::Forward, "");
+                Note::Sent { to: vec![to], identity, narration, bytes: Some(bytes) }
+            }
+        });
+    }
+
+    /// The counterpart of `record_sent_frame`.
+    pub(crate) fn record_received_frame(&mut self, now: Time, from: NodeId, frame: &[u8]) {
+        let identity = identity_of(frame);
+        self.record(now, || match is_transfer(frame) {
+            true => Note::ReceivedPiece { from, identity },
+            false => Note::Received { from, identity },
+        });
     }
 
     /// Returns the latest `notes_max` notes after `cursor`.
@@ -178,8 +242,18 @@ impl Recording {
         }
     }
 
-    /// Counts one note towards the rate limit, and returns whether it may be recorded.
+    /// Returns all notes of a trace.
+    pub(crate) fn finish(self, now: Time) -> Timeline {
+        let has_gaps = self.notes.len() >= TRACED_NOTES_MAX;
+        let notes = self.notes.into_iter().map(|(at, note)| (at.since(Time::START), note));
+        Timeline { now: now.since(Time::START), cursor: 0, has_gaps, notes: notes.collect() }
+    }
+
+    /// Counts one note towards the limits, and returns whether it may be recorded.
     fn admits(&mut self, now: Time) -> bool {
+        if self.purpose == Purpose::Trace {
+            return self.notes.len() < TRACED_NOTES_MAX;
+        }
         if now.since(self.window_start) >= Duration::from_secs(1) {
             (self.window_start, self.notes_in_window) = (now, 0);
         }
@@ -207,14 +281,26 @@ impl Recording {
     }
 
     fn push(&mut self, now: Time, note: Note) {
-        while self.notes.len() >= NOTES_MAX
-            || self.notes.front().is_some_and(|(at, _)| now.since(*at) > HISTORY)
+        while self.purpose == Purpose::View
+            && (self.notes.len() >= NOTES_MAX
+                || self.notes.front().is_some_and(|(at, _)| now.since(*at) > HISTORY))
         {
             self.notes.pop_front();
         }
         self.notes.push_back((now, note));
         self.cursor += 1;
     }
+}
+
+/// `Message::bytes` is an upper estimate, which is good only for a large message.
+fn length_of(envelope: &Envelope) -> usize {
+    let estimate = envelope.message.bytes();
+    if estimate < 2 * VALUE_BYTES_MIN { codec::encode(envelope).len() } else { estimate }
+}
+
+fn identity_of(frame: &[u8]) -> u32 {
+    let head = frame.get(..IDENTIFYING_BYTES).unwrap_or(frame);
+    XxHash3_64::oneshot_with_seed(frame.len() as u64, head) as u32
 }
 
 #[cfg(test)]
@@ -235,7 +321,7 @@ mod tests {
     /// Floods the recording with twice `RATE_MAX` messages a second.
     #[test]
     fn the_notes_stay_within_the_rate_and_size_limits() {
-        let (mut recording, shard) = (Recording::new(at(0), 7), shard());
+        let (mut recording, shard) = (Recording::view(at(0), 7), shard());
         let flood = |recording: &mut Recording, seconds| {
             let message = Message::Credit { round: RoundId(1) };
             (0..2 * RATE_MAX)

@@ -1,4 +1,4 @@
-//! Keeps a replica's `Recording` while a dashboard polls it.
+//! Keeps a `Recording` for a limited time: a replica's view while a dashboard polls it, or the node's trace.
 //!
 //! At other times each hook costs one atomic load, and no memory is held.
 
@@ -21,8 +21,25 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Starts or prolongs the recording, and returns the latest notes after `cursor`.
-    pub(super) fn read(
+    /// Begins a new trace, which is dropped at `ends_at`.
+    pub(super) fn start_trace(&self, ends_at: Time) {
+        let mut current = self.current.lock();
+        *current = Some((Recording::trace(), ends_at));
+        self.is_on.store(true, Ordering::Relaxed);
+    }
+
+    /// Ends the trace, and returns its notes.
+    pub(super) fn finish(&self, now: Time) -> Option<Timeline> {
+        self.current.lock().take().map(|(recording, _)| recording.finish(now))
+    }
+
+    #[inline]
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// Starts or prolongs a view, and returns the latest notes after `cursor`.
+    pub(crate) fn read(
         &self,
         now: Time,
         shard: &Shard,
@@ -32,7 +49,7 @@ impl Recorder {
         let mut current = self.current.lock();
         // The first cursor is random, so that a cursor of an earlier recording does not fit this one.
         let (recording, ends_at) =
-            current.get_or_insert_with(|| (Recording::new(now, fastrand::u64(..1 << 50)), now));
+            current.get_or_insert_with(|| (Recording::view(now, fastrand::u64(..1 << 50)), now));
         *ends_at = now + VIEWING_TIME;
         self.is_on.store(true, Ordering::Relaxed);
         recording.read(now, shard, cursor, notes_max)
@@ -41,7 +58,7 @@ impl Recorder {
     /// Calls `write` if there is a recording. Ends the recording instead if its time is up.
     #[inline]
     pub(crate) fn record(&self, now: Time, write: impl FnOnce(&mut Recording)) {
-        if !self.is_on.load(Ordering::Relaxed) {
+        if !self.is_on() {
             return;
         }
         let mut current = self.current.lock();
