@@ -376,21 +376,21 @@ fn systems_differ_in_one_module() {
 
 // --- determinism --------------------------------------------------------------------------------
 
-/// The protocol names no clock, dice, thread, task, file, socket, logger, environment or hash map.
+/// The protocol names no clock, random source, thread, task, file, socket, logger, environment or hash map.
 fn is_deterministic(file: &str, text: &str) -> Vec<String> {
     let judge = |path: &source::Path| {
         let spelled = path.names.join("::");
         let forbidden = NOT_IN_PROTOCOL
             .iter()
             .any(|forbidden| path.starts_with(forbidden) || path.hides(forbidden));
-        // A generator made from a seed is a value; everything else in that crate is dice.
-        let dice =
+        // A generator made from a seed is a value; everything else in that crate is random.
+        let is_random =
             path.starts_with("fastrand") && path.names.get(1).is_none_or(|name| name != "Rng");
         // A Lua interpreter cannot move between threads. The cached one changes no result, which its tests check.
         let is_state = spelled == "thread_local" && !file.ends_with("command/script/runtime.rs");
         let waits = is_state || matches!(spelled.as_str(), "async" | "await");
         let line = path.line;
-        (forbidden || dice || waits)
+        (forbidden || is_random || waits)
             .then(|| format!("{file}:{line}: `{spelled}` is not for the protocol"))
     };
     paths(&code(text)).iter().filter_map(judge).collect()

@@ -3,7 +3,7 @@
 //! The scenario, the seed and the number of nodes determine a run. The same three give the same trace, byte for byte,
 //! on every machine. A failed run prints the command that replays it.
 //!
-//! A run's result is a `Verdict`, whose `fault` is the first violated invariant, not an injected fault. A `Story` is
+//! A run's result is a `Verdict`, whose `violation` is the first violated invariant. A `Story` is
 //! the run's trace. Some scenarios also report their `Coverage`: how much of the run was compared with a reference
 //! model.
 
@@ -111,7 +111,7 @@ fn simulate_and_print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<E
         totals.add(&verdict, coverage);
         if args.json {
             json_runs.push(Run { verdict: verdict.to_json(), coverage });
-        } else if args.trace || args.seeds == 1 || verdict.fault.is_some() {
+        } else if args.trace || args.seeds == 1 || verdict.violation.is_some() {
             let text = format!("{}{}", story.text(), describe(&verdict, coverage));
             print_result = progress.suspend(|| out.write_all(text.as_bytes()));
         }
@@ -157,9 +157,9 @@ fn describe(verdict: &Verdict, coverage: Option<Coverage>) -> String {
     if let Some(coverage) = coverage {
         text += &format!("{coverage}\n");
     }
-    text += &match &verdict.fault {
+    text += &match &verdict.violation {
         None => "ok: all invariants held\n".to_owned(),
-        Some(fault) => format!("BROKEN: {fault}\nreplay: {}\n", verdict.replay()),
+        Some(violation) => format!("BROKEN: {violation}\nreplay: {}\n", verdict.replay()),
     };
     text
 }
@@ -179,7 +179,7 @@ struct SimulationTotals {
 impl SimulationTotals {
     fn add(&mut self, verdict: &Verdict, coverage: Option<Coverage>) {
         self.runs += 1;
-        self.failed += u64::from(verdict.fault.is_some());
+        self.failed += u64::from(verdict.violation.is_some());
         self.writes += verdict.writes;
         self.conflicts += verdict.conflicts;
         self.switches += verdict.switches;

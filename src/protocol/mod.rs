@@ -24,11 +24,11 @@ pub(crate) mod transfer;
 pub(crate) mod wire;
 mod write;
 
-// The public paths of the modules that programs use. `rebuild` is the resync, `stability` is tombstone collection, and
+// The public paths of the modules that programs use. `stability` is tombstone collection, and
 // `why` explains a key's visible value. The crate itself imports each by the path that names its folder.
 pub use command::{change, operation};
 pub use gossip::delta;
-pub use lifecycle::{expiry, rebuild, restore, roster, stability};
+pub use lifecycle::{expiry, restore, resync, roster, stability};
 pub use model::{cell, config, digest, glob, id, stamp, time, version};
 pub use shard::recovery;
 pub use state::{clock, why};

@@ -27,7 +27,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::check::{Checks, Fault};
+use super::check::{Checks, Violation};
 use super::plan::{Act, ClientRequest, Delivery, Plan, Wires};
 use super::scenario::Scenario;
 use super::trial;
@@ -95,7 +95,7 @@ impl MutationTest {
     }
 
     /// Runs one seed, with or without the bug. Returns the first violation that a checker finds.
-    fn run(&self, seed: u64, has_bug: bool) -> Option<Fault> {
+    fn run(&self, seed: u64, has_bug: bool) -> Option<Violation> {
         let scenario = Scenario::named(self.scenario).expect("the scenario exists");
         let mut plan = scenario.plan(seed, None);
         (self.change_plan)(&mut plan);
@@ -125,7 +125,7 @@ impl MutationTest {
             checks.observes_crashes =
                 !matches!(self.hidden_loss, HiddenLoss::RestartsEmpty | HiddenLoss::ReusesOrigin);
         }
-        trial::run_with_checker(checks, world, None).fault
+        trial::run_with_checker(checks, world, None).violation
     }
 
     /// Tries seeds until `checker` fails with a message that contains `expected_text`, and asserts that this seed
@@ -134,8 +134,8 @@ impl MutationTest {
         let mut other_failures = BTreeMap::<String, u64>::new();
         for seed in (self.first_seed..=SEEDS_MAX).chain(1..self.first_seed) {
             let (with_bug, without_bug) = (true, false);
-            let Some(fault) = self.run(seed, with_bug) else { continue };
-            if fault.checker == checker && fault.what.contains(expected_text) {
+            let Some(violation) = self.run(seed, with_bug) else { continue };
+            if violation.checker == checker && violation.what.contains(expected_text) {
                 assert_eq!(
                     self.run(seed, without_bug),
                     None,
@@ -143,7 +143,9 @@ impl MutationTest {
                 );
                 return;
             }
-            other_failures.entry(format!("[{}] {}", fault.checker, fault.what)).or_insert(seed);
+            other_failures
+                .entry(format!("[{}] {}", violation.checker, violation.what))
+                .or_insert(seed);
         }
         panic!(
             "no [{checker}] said {expected_text:?} in {SEEDS_MAX} seeds; instead: {other_failures:#?}"

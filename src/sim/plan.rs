@@ -237,7 +237,7 @@ pub enum Act {
     /// Completes a `Leave`: the node shuts down, or cancels its departure if its vote is still needed.
     Go(usize),
     /// Makes a node resync: it fetches a peer's full copy and joins it with its own data.
-    Rebuild(usize),
+    Resync(usize),
     /// Delivers a delayed write to a node. It is the only write of an origin that has long been gone.
     Tell {
         /// The node.

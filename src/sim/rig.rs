@@ -195,8 +195,7 @@ impl Rig {
         let (read, wall) = (Command::new(arguments).prepare_unwrapped(), wall_at(self.now()));
         let task = read.task(wall)?;
         let store = self.shard(node, shard)?.store();
-        // `dice` seeds random choices, which these reads do not make.
-        Some(task.read_store(store, Moment { wall, dice: 0 }).answer)
+        Some(task.read_store(store, Moment { wall, seed: 0 }).answer)
     }
 
     /// Makes a replica ask its peers whether they have the writes that `copies` waits for, if such queries are due.

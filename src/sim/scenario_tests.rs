@@ -12,11 +12,11 @@ const OLDEST_LEVEL_SEED: u64 = 0;
 const CURRENT_LEVEL_SEED: u64 = 1;
 const PREVIOUS_LEVEL_SEED: u64 = 2;
 
-/// Asserts that no run found a violation (`fault`), and that the runs together had enough writes to mean something.
+/// Asserts that no run found a violation, and that the runs together had enough writes to mean something.
 fn assert_all_pass(verdicts: impl Iterator<Item = Verdict>) {
     let passed = verdicts.inspect(|verdict| {
-        if let Some(fault) = &verdict.fault {
-            panic!("{fault}\n{}", verdict.replay());
+        if let Some(violation) = &verdict.violation {
+            panic!("{violation}\n{}", verdict.replay());
         }
     });
     assert!(passed.map(|verdict| verdict.writes).sum::<usize>() > 100);
@@ -70,7 +70,7 @@ fn one_seed() {
     let nodes = arguments.next().map(|it| it.parse().expect("a number of nodes"));
     let mut story = Story::default();
     let (verdict, _) = scenario.expect("a scenario").run(seed, nodes, Some(&mut story));
-    if let Some(fault) = verdict.fault {
-        panic!("{}{fault}", story.text());
+    if let Some(violation) = verdict.violation {
+        panic!("{}{violation}", story.text());
     }
 }

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::check::Fault;
+use super::check::Violation;
 use super::happening::{Happening, Timer};
 use super::network::Sending;
 use super::plan::{Act, ClientRequest, Delivery, Wires};
@@ -90,10 +90,10 @@ impl Story {
         self.name_new_origins(world);
     }
 
-    /// Writes the last line: the violation that a checker found (`fault`), or that the run has passed.
-    pub(super) fn write_result(&mut self, world: &World, fault: Option<&Fault>) {
-        let sentence = match fault {
-            Some(fault) => format!("BROKEN {fault}"),
+    /// Writes the last line: the violation that a checker found, or that the run has passed.
+    pub(super) fn write_result(&mut self, world: &World, violation: Option<&Violation>) {
+        let sentence = match violation {
+            Some(violation) => format!("BROKEN {violation}"),
             None => "the end: all replicas have converged and are idle".to_owned(),
         };
         self.write_line(world.now(), &sentence);
@@ -247,8 +247,8 @@ impl Story {
             Message::Ask { .. } => "the question whether it has a write".to_owned(),
             Message::Answer { covers: true, .. } => "the answer that it has it".to_owned(),
             Message::Answer { covers: false, .. } => "the answer that it lacks it".to_owned(),
-            Message::Greet(handshake) => {
-                let resyncing = if handshake.filling { ", resyncing" } else { "" };
+            Message::Handshake(handshake) => {
+                let resyncing = if handshake.wants_full_copy { ", resyncing" } else { "" };
                 // `you` has the sender's decision on whether it accepts the receiver's data, and `entry` is the
                 // sender's own roster entry.
                 let receiver_clearance = handshake.you.map(|(_, clearance)| clearance);
@@ -303,10 +303,10 @@ impl Story {
             ),
             Event::RoundOpened { .. } => return None,
             Event::Changed { key, change } => format!("{key}: {}", change.name),
-            Event::Filled { peer, writes, .. } => {
+            Event::DeltaReceived { peer, writes, .. } => {
                 format!("has all of the delta from {}: {writes} writes were missing", name(*peer))
             }
-            Event::Filling(progress) => format!(
+            Event::DeltaProgress(progress) => format!(
                 "has {} cells of the delta from {}, of about {}",
                 progress.brought.cells,
                 name(progress.from),
@@ -315,7 +315,7 @@ impl Story {
             Event::Repaired { peer, cells } => {
                 format!("has compared everything with {}: {cells} cells repaired", name(*peer))
             }
-            Event::GivenUp { peer, .. } => format!("gives up a delta with {}", name(*peer)),
+            Event::DeltaAbandoned { peer, .. } => format!("gives up a delta with {}", name(*peer)),
             Event::Damage { peer, .. } => {
                 format!("DAMAGE: {} holds the same writes but other cells", name(*peer))
             }
@@ -326,12 +326,14 @@ impl Story {
             Event::Collected { count } => format!("collects {count} tombstones"),
             Event::Unlisted { node } => format!("has no room in its roster for {}", name(*node)),
             // The node has written its expiry watermark: the time up to which it treats TTLs as expired.
-            Event::Claimed { dot } => format!("writes {dot}: by when deadlines have passed"),
+            Event::WatermarkWritten { dot } => {
+                format!("writes {dot}: by when deadlines have passed")
+            }
             Event::Expired { count } => format!("forgets {count} keys that have expired"),
             Event::Renewed { .. } => "continues as a new origin".to_owned(),
-            Event::Rebuilding { why } => format!("RESYNCS: {why}"),
-            Event::Refilling => "asks another peer for a copy".to_owned(),
-            Event::Rebuilt { kept } => {
+            Event::FullCopyRequested { why } => format!("RESYNCS: {why}"),
+            Event::SourceAbandoned => "asks another peer for a copy".to_owned(),
+            Event::Joined { kept } => {
                 format!("has joined a copy, and keeps {kept} cells of its own")
             }
             Event::Notice(_) => return None,
@@ -440,7 +442,7 @@ fn describe_act(world: &World, act: &Act) -> String {
         Act::Retire { node, member } => format!("n{} is to retire n{}", node + 1, member + 1),
         Act::Leave(node) => format!("n{} is to leave", node + 1),
         Act::Go(node) => format!("n{} goes, or stays if its vote is needed", node + 1),
-        Act::Rebuild(node) => format!("n{} is told to resync", node + 1),
+        Act::Resync(node) => format!("n{} is told to resync", node + 1),
         Act::Tell { node, counter, value } => {
             let value = value.escape_ascii();
             format!("n{} receives a delayed write of {value} with counter {counter}", node + 1)

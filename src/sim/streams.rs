@@ -95,7 +95,7 @@ impl StreamClient {
     pub(super) fn check(&self, world: &World, replica: &Shard) -> Result<(), String> {
         let (read, moment) = (
             read_all_command().prepare_unwrapped(),
-            Moment { wall: wall_at(world.now()), dice: 0 },
+            Moment { wall: wall_at(world.now()), seed: 0 },
         );
         let answer =
             read.task(moment.wall).map(|task| task.read_store(replica.store(), moment).answer);

@@ -1,7 +1,7 @@
 //! The checker for an unpartitioned cluster that uses strong mode.
 //!
 //! Strong mode has other guarantees than eventual mode, so these checks replace those in `check`. A violation (a
-//! `Fault`) is reported under one of these names:
+//! `Violation`) is reported under one of these names:
 //! - `linearizable`: the clients' history is linearizable. If the cluster switches modes, this holds for each period of
 //!   strong mode (see `periods`).
 //! - `kept`: in a cluster that switches, an acknowledged write is present at the end, unless a later write overwrote it
@@ -21,7 +21,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::check::Fault;
+use super::check::Violation;
 use super::guarantees::GuaranteeChecker;
 use super::happening::Happening;
 use super::linearizable::{self, Action, Budget};
@@ -98,13 +98,13 @@ impl StrongChecker {
 }
 
 impl TrialChecker for StrongChecker {
-    fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
+    fn run(trial: &mut Trial<'_, Self>) -> Result<(), Violation> {
         trial.stream_client.start(&mut trial.world);
         GuaranteeChecker::start(&mut trial.world);
         trial.pipeline_clients.start(&mut trial.world);
         trial.run_until(trial.world.faults_end())?;
         if !trial.wait_for(TIMEOUT, CONVERGENCE_POLL_INTERVAL, Trial::has_converged)? {
-            return Err(trial.new_fault(None, "goes-on", trial.describe_nodes()));
+            return Err(trial.new_violation(None, "goes-on", trial.describe_nodes()));
         }
         trial.record_convergence();
         if trial.world.plan().has_deadlines() {
@@ -120,7 +120,7 @@ impl TrialChecker for StrongChecker {
     }
 
     /// Records the clients' requests.
-    fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
+    fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Violation> {
         let Happening::Requests { node, requests } = happening else { return Ok(()) };
         // Requests that are sent together form a pipeline, which is identified by the index of its first record.
         let pipeline = self.records.all.len();
@@ -146,7 +146,10 @@ impl TrialChecker for StrongChecker {
     }
 
     /// Records new epochs, retirements and replies, and checks `replay`.
-    fn after(trial: &mut Trial<'_, Self>, replies: Vec<(Token, ClientReply)>) -> Result<(), Fault> {
+    fn after(
+        trial: &mut Trial<'_, Self>,
+        replies: Vec<(Token, ClientReply)>,
+    ) -> Result<(), Violation> {
         for event in &trial.world.output().events {
             if let Event::Strong(event) = event
                 && let StrongEvent::Entered { epoch, .. } = **event
@@ -170,7 +173,7 @@ impl TrialChecker for StrongChecker {
                 let what = format!(
                     "holds {fingerprint} after {slot} slots of epoch {epoch}, where n{first_number} holds {expected}"
                 );
-                return Err(trial.new_fault(Some(node), "replay", what));
+                return Err(trial.new_violation(Some(node), "replay", what));
             }
         }
         Ok(())
@@ -189,16 +192,16 @@ impl TrialChecker for StrongChecker {
 
 impl Trial<'_, StrongChecker> {
     /// Checks `stream` at every running node.
-    fn check_stream(&self) -> Result<(), Fault> {
+    fn check_stream(&self) -> Result<(), Violation> {
         self.world.shards().try_for_each(|(node, shard)| {
             let checked = self.stream_client.check(&self.world, shard);
-            checked.map_err(|what| self.new_fault(Some(node), "stream", what))
+            checked.map_err(|what| self.new_violation(Some(node), "stream", what))
         })
     }
 
     /// Checks `forgets`: waits until all expired keys are purged. The time limit allows for the longest TTL, and then
     /// for the members to agree that the keys may be purged (see `lifecycle::expiry`).
-    fn await_purge(&mut self) -> Result<(), Fault> {
+    fn await_purge(&mut self) -> Result<(), Violation> {
         let timeout = SCENARIO_TTL_MAX + 3 * GRACE;
         if self.wait_for(timeout, CONVERGENCE_POLL_INTERVAL, |it| it.world.has_collected())? {
             return Ok(());
@@ -209,7 +212,7 @@ impl Trial<'_, StrongChecker> {
             format!("n{}: {expiring} keys with deadlines, {tombstones} tombstones", node + 1)
         };
         let remaining: Vec<_> = self.world.shards().map(describe_remaining).collect();
-        Err(self.new_fault(None, "forgets", remaining.join("; ")))
+        Err(self.new_violation(None, "forgets", remaining.join("; ")))
     }
 
     /// Whether all nodes are up, agree on the mode and have the same data, and no client waits.
@@ -232,9 +235,9 @@ impl Trial<'_, StrongChecker> {
     }
 
     /// Records a reply. In a cluster that switches modes, also checks `sees`, and that a lock is granted only once.
-    fn check_reply(&mut self, token: Token, reply: &ClientReply) -> Result<(), Fault> {
+    fn check_reply(&mut self, token: Token, reply: &ClientReply) -> Result<(), Violation> {
         let index = self.checker.records.on_reply(self.world.now(), token, reply);
-        let index = index.map_err(|what| self.new_fault(None, "linearizable", what))?;
+        let index = index.map_err(|what| self.new_violation(None, "linearizable", what))?;
         let Some(record) = index.map(|index| &self.checker.records.all[index]) else {
             return Ok(());
         };
@@ -244,7 +247,7 @@ impl Trial<'_, StrongChecker> {
         if self.world.plan.is_always_strong {
             return match reply {
                 ClientReply::NeedsStrong => {
-                    Err(self.new_fault(node, "linearizable", record.to_string()))
+                    Err(self.new_violation(node, "linearizable", record.to_string()))
                 }
                 _ => Ok(()),
             };
@@ -254,14 +257,14 @@ impl Trial<'_, StrongChecker> {
         let acknowledged = writes.iter().filter(|it| acknowledged_at(it).is_some());
         if record.key().starts_with("lock") && acknowledged.count() > 1 {
             let what = format!("was set twice by set-if-absent: {}", format_records(&writes));
-            return Err(self.new_fault(node, "kept", what));
+            return Err(self.new_violation(node, "kept", what));
         }
         if record.read_value().is_none_or(|value_read| {
             self.checker.skips_read_check || self.is_valid_read(record, value_read, &writes)
         }) {
             Ok(())
         } else {
-            Err(self.new_fault(
+            Err(self.new_violation(
                 node,
                 "sees",
                 format!("{record}, after {}", format_records(&writes)),
@@ -281,8 +284,8 @@ impl Trial<'_, StrongChecker> {
     fn is_valid_read(&self, read: &Record, value_read: Option<&str>, writes: &[&Record]) -> bool {
         let (checker, sent_at) = (&self.checker, read.operation.asked);
         let Some(shard) = self.world.shard(read.operation.client) else { return true };
-        // `is_filling` means resyncing. Such a node's data is incomplete, so its reads are not checked.
-        if writes.is_empty() || shard.is_filling() {
+        // A resyncing node's data is incomplete, so its reads are not checked.
+        if writes.is_empty() || shard.is_resyncing() {
             return true;
         }
         // An eventual read is compared with the reader's current version vector, which is fair only if the read was
@@ -340,7 +343,7 @@ impl Trial<'_, StrongChecker> {
     }
 
     /// Sends a final write to every node (`goes-on`), and then reads every key at every node (`kept`).
-    fn send_final_requests(&mut self) -> Result<(), Fault> {
+    fn send_final_requests(&mut self) -> Result<(), Violation> {
         let (nodes, is_always_strong) = (self.world.plan().nodes, self.world.plan.is_always_strong);
         for node in 0..nodes {
             self.retry_until_acknowledged(node, |attempt| {
@@ -364,7 +367,7 @@ impl Trial<'_, StrongChecker> {
                 && !is_valid_value(&writes, value_read, must_survive)
             {
                 let what = format!("{read}, after {}", format_records(&writes));
-                return Err(self.new_fault(Some(node), "kept", what));
+                return Err(self.new_violation(Some(node), "kept", what));
             }
         }
         Ok(())
@@ -377,7 +380,7 @@ impl Trial<'_, StrongChecker> {
         &mut self,
         node: usize,
         request: impl Fn(usize) -> ClientRequest,
-    ) -> Result<usize, Fault> {
+    ) -> Result<usize, Violation> {
         let deadline = self.world.now() + TIMEOUT;
         loop {
             let index = self.checker.records.all.len();
@@ -389,17 +392,17 @@ impl Trial<'_, StrongChecker> {
                 return Ok(index);
             } else if self.world.now() >= deadline {
                 let what = format!("does not serve {record}; {}", self.describe_nodes());
-                return Err(self.new_fault(Some(node), "goes-on", what));
+                return Err(self.new_violation(Some(node), "goes-on", what));
             }
             self.run_until(self.world.now() + CONVERGENCE_POLL_INTERVAL)?;
         }
     }
 
     /// Checks `linearizable`.
-    fn check_history(&self) -> Result<(), Fault> {
+    fn check_history(&self) -> Result<(), Violation> {
         if !self.world.plan.is_always_strong {
             return periods::check(&self.checker.records.all)
-                .map_err(|what| self.new_fault(None, "linearizable", what));
+                .map_err(|what| self.new_violation(None, "linearizable", what));
         }
         let verdict = self.checker.records.history().check(SEARCH_BUDGET);
         // `Undecided` lists the keys whose search ran out of steps, which is normally tolerated. But the scenarios only
@@ -410,7 +413,7 @@ impl Trial<'_, StrongChecker> {
             _ => false,
         };
         if verdict.is_violated() || is_undecided {
-            Err(self.new_fault(None, "linearizable", verdict.to_string()))
+            Err(self.new_violation(None, "linearizable", verdict.to_string()))
         } else {
             Ok(())
         }

@@ -17,7 +17,7 @@ use crate::protocol::shard::InjectedBug;
 const SEEDS_MAX: u64 = 60;
 
 /// Asserts that one of `checkers` catches the bug at some seed, and that this seed passes without the bug. `nodes`
-/// overrides the scenario's cluster size. A run's `fault` is the first violation that a checker has found.
+/// overrides the scenario's cluster size.
 fn assert_caught(scenario: &str, bug: impl Fn(&mut Plan), nodes: Option<usize>, checkers: &[&str]) {
     let scenario = Scenario::named(scenario).expect("the scenario exists");
     let mut failed_checkers = Vec::new();
@@ -29,10 +29,10 @@ fn assert_caught(scenario: &str, bug: impl Fn(&mut Plan), nodes: Option<usize>, 
         // The checker `kept` looks for lost writes in the final values. To test it alone, turn off `sees`, which checks
         // every read and would report the loss first.
         strong_checker.skips_read_check = checkers == ["kept"];
-        let fault = trial::run_with_checker(strong_checker, world, None).fault;
-        failed_checkers.push(fault.as_ref().map(|it| it.checker));
-        if fault.is_some_and(|fault| checkers.contains(&fault.checker)) {
-            return assert_eq!(trial::run(plan, None).fault, None);
+        let violation = trial::run_with_checker(strong_checker, world, None).violation;
+        failed_checkers.push(violation.as_ref().map(|it| it.checker));
+        if violation.is_some_and(|violation| checkers.contains(&violation.checker)) {
+            return assert_eq!(trial::run(plan, None).violation, None);
         }
     }
     panic!("{checkers:?} caught nothing in {SEEDS_MAX} seeds, which ended in {failed_checkers:?}");
@@ -142,6 +142,6 @@ fn a_trial_reaches_its_wire_level() {
         }
         let levels: Vec<_> = world.shards().map(|(_, shard)| shard.wire_level()).collect();
         assert_eq!(levels, [level; 3], "{scenario} {seed}");
-        assert_eq!(trial::run(plan, None).fault, None);
+        assert_eq!(trial::run(plan, None).violation, None);
     }
 }

@@ -5,14 +5,13 @@
 //! mode, `strong_check` for a cluster with a log, and `partitioned`. The checker also drives the phase after the
 //! injected faults: the wait for convergence, and the final reads.
 //!
-//! The type `Fault` is an invariant violation that a checker has found, not an injected fault. The first one ends the
-//! run.
+//! The first `Violation` that a checker finds ends the run.
 
 use std::time::Duration;
 
 use serde::Serialize;
 
-use super::check::{Checks, Fault};
+use super::check::{Checks, Violation};
 use super::guarantees::GuaranteeChecker;
 use super::happening::{Happening, Timer};
 use super::pipelines::PipelineClients;
@@ -26,7 +25,7 @@ use super::tally::Tally;
 use super::world::World;
 use crate::protocol::gossip::delta::PATIENCE;
 use crate::protocol::lifecycle::expiry::GRACE;
-use crate::protocol::lifecycle::rebuild::LONELY_MAX;
+use crate::protocol::lifecycle::resync::LONELY_MAX;
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::outcome::Token;
@@ -47,7 +46,7 @@ pub struct Verdict {
     /// How many nodes there were at the start.
     pub nodes: usize,
     /// The first violation that a checker found, if any.
-    pub fault: Option<Fault>,
+    pub violation: Option<Violation>,
     /// How many steps it took.
     pub steps: u64,
     /// The run's duration in virtual time.
@@ -78,7 +77,8 @@ pub struct VerdictJson {
     /// Whether every check passed.
     pub ok: bool,
     /// A description of the first violation.
-    pub fault: Option<String>,
+    #[serde(rename = "fault")]
+    pub violation: Option<String>,
     /// How many steps it took.
     pub steps: u64,
     /// The run's duration in virtual time.
@@ -119,16 +119,19 @@ pub(super) struct Trial<'a, C> {
 /// The checkers of one kind of cluster.
 pub(super) trait TrialChecker: Sized {
     /// Runs the trial from its start to its end.
-    fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault>;
+    fn run(trial: &mut Trial<'_, Self>) -> Result<(), Violation>;
 
     /// Inspects an event before it is performed. It is not called for timers and routed messages.
-    fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault>;
+    fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Violation>;
 
     /// Checks the results of a step. `replies` holds its replies to commands.
-    fn after(trial: &mut Trial<'_, Self>, replies: Vec<(Token, ClientReply)>) -> Result<(), Fault>;
+    fn after(
+        trial: &mut Trial<'_, Self>,
+        replies: Vec<(Token, ClientReply)>,
+    ) -> Result<(), Violation>;
 
     /// Handles a timer that this checker has set.
-    fn timer(_trial: &mut Trial<'_, Self>, _timer: Timer) -> Result<(), Fault> {
+    fn timer(_trial: &mut Trial<'_, Self>, _timer: Timer) -> Result<(), Violation> {
         Ok(())
     }
 
@@ -161,26 +164,26 @@ pub(super) fn run_with_checker<C: TrialChecker>(
     let mut trial =
         Trial { world, checker, stream_client, pipeline_clients, guarantees, story, verdict };
     trial.story.iter_mut().for_each(|story| story.write_settings(&trial.world));
-    let fault = C::run(&mut trial).err().or_else(|| {
+    let violation = C::run(&mut trial).err().or_else(|| {
         trial
             .pipeline_clients
             .check()
             .err()
-            .map(|(check_name, what)| trial.new_fault(None, check_name, what))
+            .map(|(check_name, what)| trial.new_violation(None, check_name, what))
     });
     let Trial { world, checker, story, mut verdict, .. } = trial;
-    story.into_iter().for_each(|story| story.write_result(&world, fault.as_ref()));
+    story.into_iter().for_each(|story| story.write_result(&world, violation.as_ref()));
     // A run that has converged reports only the messages until then, which `record_convergence` has saved.
     if verdict.converged_after.is_none() {
         verdict.tally = *world.tally();
     }
     checker.count(&mut verdict);
-    Verdict { fault, lasted: world.now().since(Time::START), ..verdict }
+    Verdict { violation, lasted: world.now().since(Time::START), ..verdict }
 }
 
 impl<C: TrialChecker> Trial<'_, C> {
     /// Performs and checks all events up to `end`.
-    pub(super) fn run_until(&mut self, end: Time) -> Result<(), Fault> {
+    pub(super) fn run_until(&mut self, end: Time) -> Result<(), Violation> {
         while let Some(event) = self.world.next(end) {
             self.step(event)?;
         }
@@ -194,7 +197,7 @@ impl<C: TrialChecker> Trial<'_, C> {
         timeout: Duration,
         interval: Duration,
         condition: impl Fn(&Self) -> bool,
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, Violation> {
         let deadline = self.world.now() + timeout;
         while !condition(self) {
             if self.world.now() >= deadline {
@@ -207,7 +210,7 @@ impl<C: TrialChecker> Trial<'_, C> {
 
     /// Performs one event, traces it and checks it. A violation that is found before the event is returned only after
     /// it, so that the trace shows the event.
-    pub(super) fn step(&mut self, event: Happening) -> Result<(), Fault> {
+    pub(super) fn step(&mut self, event: Happening) -> Result<(), Violation> {
         self.verdict.steps += 1;
         let (result_before, timer) = match &event {
             Happening::Routed { .. } => (Ok(()), None),
@@ -241,7 +244,7 @@ impl<C: TrialChecker> Trial<'_, C> {
         result_before?;
         self.guarantees
             .check_step(&self.world, &mut replies)
-            .map_err(|(check_name, what)| self.new_fault(None, check_name, what))?;
+            .map_err(|(check_name, what)| self.new_violation(None, check_name, what))?;
         C::after(self, replies)
     }
 
@@ -264,13 +267,13 @@ impl<C: TrialChecker> Trial<'_, C> {
     }
 
     /// Returns a violation that the check `check_name` has found now, with the description `what`.
-    pub(super) fn new_fault(
+    pub(super) fn new_violation(
         &self,
         node: Option<usize>,
         check_name: &'static str,
         what: String,
-    ) -> Fault {
-        Fault { at: self.world.now(), node, checker: check_name, what }
+    ) -> Violation {
+        Violation { at: self.world.now(), node, checker: check_name, what }
     }
 }
 
@@ -278,7 +281,7 @@ impl<C: TrialChecker> Trial<'_, C> {
 /// tombstones are collected and leftover exchanges time out; and an idle period, in which nodes only open rounds that
 /// find no difference. `Checks::finish` compares the nodes' contents, at convergence and at the end.
 impl TrialChecker for Checks {
-    fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
+    fn run(trial: &mut Trial<'_, Self>) -> Result<(), Violation> {
         let plan = trial.world.plan();
         // A node opens each round with one peer. This many rounds let every member exchange with every other a few
         // times.
@@ -294,10 +297,12 @@ impl TrialChecker for Checks {
         trial.run_until(trial.world.faults_end())?;
         if !trial.wait_for(timeout, POLL_INTERVAL, |trial| trial.world.is_converged())? {
             let what = match trial.checker.finish(&trial.world) {
-                Err(fault) => format!("differ {timeout:?} after the faults have ended: {fault}"),
+                Err(violation) => {
+                    format!("differ {timeout:?} after the faults have ended: {violation}")
+                }
                 Ok(()) => format!("do not agree {timeout:?} after the faults have ended"),
             };
-            return Err(trial.new_fault(None, "same", what));
+            return Err(trial.new_violation(None, "same", what));
         }
         trial.record_convergence();
         trial.checker.finish(&trial.world)?;
@@ -314,11 +319,11 @@ impl TrialChecker for Checks {
         trial.checker.finish(&trial.world)
     }
 
-    fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
+    fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Violation> {
         Checks::before(self, world, happening)
     }
 
-    fn after(trial: &mut Trial<'_, Self>, _: Vec<(Token, ClientReply)>) -> Result<(), Fault> {
+    fn after(trial: &mut Trial<'_, Self>, _: Vec<(Token, ClientReply)>) -> Result<(), Violation> {
         trial.checker.after(&trial.world)
     }
 
@@ -334,7 +339,7 @@ impl Verdict {
             scenario: world.plan().name.clone(),
             seed: world.plan().seed,
             nodes: world.plan.initial_members,
-            fault: None,
+            violation: None,
             steps: 0,
             lasted: Duration::ZERO,
             converged_after: None,
@@ -362,8 +367,8 @@ impl Verdict {
             scenario: self.scenario.clone(),
             seed: self.seed,
             nodes: self.nodes,
-            ok: self.fault.is_none(),
-            fault: self.fault.as_ref().map(ToString::to_string),
+            ok: self.violation.is_none(),
+            violation: self.violation.as_ref().map(ToString::to_string),
             steps: self.steps,
             virtual_ms: millis(self.lasted),
             converged_after_ms: self.converged_after.map(millis),
@@ -388,7 +393,7 @@ mod tests {
     #[test]
     fn a_deleted_value_held_only_by_an_absent_node_stays_deleted() {
         let verdict = run(Scenario::named("returns").unwrap().plan(800_879, None), None);
-        assert_eq!(verdict.fault, None);
+        assert_eq!(verdict.violation, None);
     }
 
     /// A node is retired while it rewrites its roster entry, and both entries get the same Lamport counter. The node
@@ -396,7 +401,7 @@ mod tests {
     #[test]
     fn two_entries_with_one_counter_do_not_shut_a_node_out() {
         let verdict = run(Scenario::named("returns").unwrap().plan(269_663, None), None);
-        assert_eq!(verdict.fault, None);
+        assert_eq!(verdict.violation, None);
     }
 
     #[test]
@@ -408,6 +413,6 @@ mod tests {
         );
         let again = run(Scenario::named("calm").unwrap().plan(9, Some(3)), None);
         assert_eq!((verdict.steps, verdict.lasted), (again.steps, again.lasted));
-        assert!(verdict.to_json().ok && verdict.to_json().fault.is_none());
+        assert!(verdict.to_json().ok && verdict.to_json().violation.is_none());
     }
 }

@@ -94,7 +94,7 @@ impl Act {
             | Self::Wipe(node)
             | Self::Leave(node)
             | Self::Go(node)
-            | Self::Rebuild(node)
+            | Self::Resync(node)
             | Self::Tell { node, .. } => rotate(node),
             Self::Heal | Self::FaultsEnd => {}
         }

@@ -255,9 +255,8 @@ impl World {
     pub fn is_converged(&self) -> bool {
         let mut summaries = self.shards().map(|(_, shard)| shard.summary());
         let first = summaries.next();
-        // `is_filling` means resyncing.
         let are_all_ready = self.nodes.iter().all(Machine::is_up)
-            && self.shards().all(|(_, shard)| !shard.is_filling());
+            && self.shards().all(|(_, shard)| !shard.is_resyncing());
         are_all_ready && summaries.all(|summary| Some(summary) == first)
     }
 
@@ -578,7 +577,7 @@ impl World {
                 self.pass_or_queue(Happening::Requests { node: *node, requests })
             }
             // A paused node cannot take an operator's command, so the command is dropped.
-            Act::Retire { node, .. } | Act::Rebuild(node) | Act::Leave(node) | Act::Go(node)
+            Act::Retire { node, .. } | Act::Resync(node) | Act::Leave(node) | Act::Go(node)
                 if self.nodes[*node].is_paused =>
             {
                 None
@@ -673,9 +672,8 @@ impl World {
                 });
             }
             Act::Go(node) => self.shut_down(node),
-            // `Rebuild` means resync.
-            Act::Rebuild(node) => {
-                self.with_host(node, |context| context.request_without_reply(Request::Rebuild))
+            Act::Resync(node) => {
+                self.with_host(node, |context| context.request_without_reply(Request::Resync))
             }
             Act::Tell { node, counter, value } => self.push_delayed_write(node, counter, &value),
             Act::FaultsEnd => {

@@ -194,7 +194,7 @@ impl Line<'_> {
 
 /// Writes, deletes and reads until it is told to stop.
 pub(crate) fn run(site: &Site, shared: &Shared, number: usize, seed: u64) -> Ledger {
-    let mut dice = fastrand::Rng::with_seed(seed);
+    let mut rng = fastrand::Rng::with_seed(seed);
     let node = number % site.size();
     let mut ledger = Ledger {
         name: format!("client{number}"),
@@ -212,14 +212,14 @@ pub(crate) fn run(site: &Site, shared: &Shared, number: usize, seed: u64) -> Led
     let mut seen = BTreeMap::new();
     while !shared.stop.load(Ordering::SeqCst) && ledger.complaints.len() < 10 {
         thread::sleep(PACE);
-        let at = dice.usize(..KEYS);
-        let done = match dice.u8(..100) {
-            0..70 => write(&mut ledger, shared, &mut home, at, Some(length(&mut dice)), number),
+        let at = rng.usize(..KEYS);
+        let done = match rng.u8(..100) {
+            0..70 => write(&mut ledger, shared, &mut home, at, Some(length(&mut rng)), number),
             70..80 => write(&mut ledger, shared, &mut home, at, None, number),
             80..90 => read(&mut ledger, shared, &mut home, at),
             _ => {
-                if dice.u8(..8) == 0 {
-                    away = Line { site, node: dice.usize(..site.size()), client: None };
+                if rng.u8(..8) == 0 {
+                    away = Line { site, node: rng.usize(..site.size()), client: None };
                 }
                 read_elsewhere(&mut ledger, shared, &mut away, at, &mut seen)
             }
@@ -237,8 +237,8 @@ pub(crate) fn run(site: &Site, shared: &Shared, number: usize, seed: u64) -> Led
     ledger
 }
 
-fn length(dice: &mut fastrand::Rng) -> usize {
-    if dice.u8(..LONG_ONE_IN) == 0 { LONG_VALUE_BYTES } else { dice.usize(..VALUE_BYTES) }
+fn length(rng: &mut fastrand::Rng) -> usize {
+    if rng.u8(..LONG_ONE_IN) == 0 { LONG_VALUE_BYTES } else { rng.usize(..VALUE_BYTES) }
 }
 
 /// Writes the next number, or deletes; whether the node was there.

@@ -62,7 +62,7 @@ impl fmt::Display for Step {
 
 /// Draws steps.
 pub(crate) struct Nemesis {
-    dice: fastrand::Rng,
+    rng: fastrand::Rng,
     size: usize,
     clock_owner: usize,
     /// Never ended: it shows what grows, or what was never lost.
@@ -71,27 +71,27 @@ pub(crate) struct Nemesis {
 
 impl Nemesis {
     pub(crate) fn new(seed: u64, site: &Site, spared: Option<usize>) -> Self {
-        let dice = fastrand::Rng::with_seed(seed);
-        Self { dice, size: site.size(), clock_owner: site.clock_owner(), spared }
+        let rng = fastrand::Rng::with_seed(seed);
+        Self { rng, size: site.size(), clock_owner: site.clock_owner(), spared }
     }
 
     pub(crate) fn step(&mut self) -> Step {
         let mut faults = vec![self.fault()];
-        if self.dice.u8(..3) == 0 {
+        if self.rng.u8(..3) == 0 {
             let second = self.fault();
             let same = std::mem::discriminant(&second) == std::mem::discriminant(&faults[0]);
             faults.extend(Some(second).filter(|_| !same));
         }
-        let hold = match self.dice.u8(..LONG_ONE_IN) {
+        let hold = match self.rng.u8(..LONG_ONE_IN) {
             0 => LONG_HOLD,
-            _ => Duration::from_millis(self.dice.u64(HOLD_MS)),
+            _ => Duration::from_millis(self.rng.u64(HOLD_MS)),
         };
-        Step { faults, hold, rest: Duration::from_millis(self.dice.u64(REST_MS)) }
+        Step { faults, hold, rest: Duration::from_millis(self.rng.u64(REST_MS)) }
     }
 
     fn fault(&mut self) -> Fault {
         loop {
-            return match self.dice.u8(..12) {
+            return match self.rng.u8(..12) {
                 0..3 => Fault::Kill(self.mortals()),
                 3 => match self.mortals().first() {
                     Some(node) => Fault::KillTwice(*node),
@@ -102,9 +102,9 @@ impl Nemesis {
                     None => continue,
                 },
                 5..7 => Fault::Stop(self.some()),
-                7..10 => Fault::Cut(links(&mut self.dice, self.size)),
-                10 => Fault::Fill(self.dice.usize(..self.size)),
-                _ => Fault::Clock(self.clock_owner, CLOCKS[self.dice.usize(..CLOCKS.len())]),
+                7..10 => Fault::Cut(links(&mut self.rng, self.size)),
+                10 => Fault::Fill(self.rng.usize(..self.size)),
+                _ => Fault::Clock(self.clock_owner, CLOCKS[self.rng.usize(..CLOCKS.len())]),
             };
         }
     }
@@ -112,10 +112,10 @@ impl Nemesis {
     /// One, some or all nodes, in any order.
     fn some(&mut self) -> Vec<usize> {
         let mut all: Vec<usize> = (0..self.size).collect();
-        self.dice.shuffle(&mut all);
-        let count = match self.dice.u8(..6) {
+        self.rng.shuffle(&mut all);
+        let count = match self.rng.u8(..6) {
             0 => self.size,
-            1..3 => self.dice.usize(1..=self.size),
+            1..3 => self.rng.usize(1..=self.size),
             _ => 1,
         };
         all.truncate(count);
@@ -133,13 +133,13 @@ impl Nemesis {
 }
 
 /// Some links, each in one direction: one of them, all of one node, or those between two sides.
-fn links(dice: &mut fastrand::Rng, size: usize) -> Vec<(usize, usize)> {
+fn links(rng: &mut fastrand::Rng, size: usize) -> Vec<(usize, usize)> {
     let all = (0..size).flat_map(|from| (0..size).map(move |to| (from, to)));
     let all = all.filter(|(from, to)| from != to);
-    let one = dice.usize(..size);
-    let other = (one + dice.usize(1..size)) % size;
-    let sides: Vec<bool> = (0..size).map(|_| dice.bool()).collect();
-    match dice.u8(..6) {
+    let one = rng.usize(..size);
+    let other = (one + rng.usize(1..size)) % size;
+    let sides: Vec<bool> = (0..size).map(|_| rng.bool()).collect();
+    match rng.u8(..6) {
         // One link, one way.
         0 => vec![(one, other)],
         // One node is not heard by anybody, though it hears; and the other way round.
@@ -150,7 +150,7 @@ fn links(dice: &mut fastrand::Rng, size: usize) -> Vec<(usize, usize)> {
         // Two sides.
         4 => all.filter(|(from, to)| sides[*from] != sides[*to]).collect(),
         // Any.
-        _ => all.filter(|_| dice.bool()).collect(),
+        _ => all.filter(|_| rng.bool()).collect(),
     }
 }
 

@@ -104,13 +104,13 @@ fn key(client: usize, at: usize) -> String {
 
 /// Writes until the node is gone.
 fn write_until_gone(door: SocketAddr, client: usize, stories: &mut [Story], seed: u64) {
-    let mut dice = fastrand::Rng::with_seed(seed);
+    let mut rng = fastrand::Rng::with_seed(seed);
     let mut line = Client::connect(door);
     loop {
-        let at = dice.usize(..stories.len());
+        let at = rng.usize(..stories.len());
         let story = &mut stories[at];
         story.issued += 1;
-        let value = format!("{}{}", story.issued, ".".repeat(dice.usize(..VALUE_BYTES)));
+        let value = format!("{}{}", story.issued, ".".repeat(rng.usize(..VALUE_BYTES)));
         match line.try_ask(&["SET", &key(client, at), &value]) {
             Ok(Reply::Simple(_)) => story.acknowledged.push((Instant::now(), story.issued)),
             // The journal was faster than the snapshot that takes its place, and fills the disk for a moment.
@@ -143,7 +143,7 @@ fn try_out(promise: &Promise) {
 }
 
 fn lose_power(promise: &Promise, seed: u64) {
-    let mut dice = fastrand::Rng::with_seed(seed);
+    let mut rng = fastrand::Rng::with_seed(seed);
     let site = Site::sealed(1, DISK_BYTES);
     site.put_in_disk_without_power(0);
     let mut node = NodeProcess::launch(site.launch(0, promise.durability));
@@ -151,8 +151,8 @@ fn lose_power(promise: &Promise, seed: u64) {
         (0..CLIENTS).map(|_| (0..KEYS).map(|_| Story::default()).collect()).collect();
     let mut forgotten = 0;
     for round in 0..promise.rounds {
-        let life = Duration::from_millis(dice.u64(promise.lives_ms[round % 2].clone()));
-        let seeds: Vec<u64> = (0..CLIENTS).map(|_| dice.u64(..)).collect();
+        let life = Duration::from_millis(rng.u64(promise.lives_ms[round % 2].clone()));
+        let seeds: Vec<u64> = (0..CLIENTS).map(|_| rng.u64(..)).collect();
         let door = node.resp;
         thread::scope(|scope| {
             let clients = stories.iter_mut().zip(seeds).enumerate();

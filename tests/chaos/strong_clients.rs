@@ -160,7 +160,7 @@ impl Told {
 impl Recorder<'_> {
     fn run(mut self, load: &Load) {
         let seed = load.seed.wrapping_mul(1_000_003).wrapping_add(self.number as u64);
-        let mut dice = fastrand::Rng::with_seed(seed);
+        let mut rng = fastrand::Rng::with_seed(seed);
         let mut count = 0;
         while !self.watch.stop.load(Ordering::SeqCst) {
             if self.line.is_none() && !self.connect() {
@@ -168,7 +168,7 @@ impl Recorder<'_> {
                 continue;
             }
             count += 1;
-            self.ask_one(load, &mut dice, count);
+            self.ask_one(load, &mut rng, count);
             thread::sleep(load.pace);
         }
         let mut told = self.watch.told.lock().expect("no client panicked");
@@ -187,16 +187,16 @@ impl Recorder<'_> {
         self.line.is_some()
     }
 
-    fn ask_one(&mut self, load: &Load, dice: &mut fastrand::Rng, count: u64) {
+    fn ask_one(&mut self, load: &Load, rng: &mut fastrand::Rng, count: u64) {
         let fresh = self.watch.began.elapsed().as_millis() / FRESH_AFTER.as_millis();
-        let kind = dice.usize(..load.plain + load.counters + load.guarded);
+        let kind = rng.usize(..load.plain + load.counters + load.guarded);
         let value = format!("{}.{count}", self.number);
-        let reads = dice.bool();
+        let reads = rng.bool();
         let (key, action) = if kind < load.plain {
             (format!("plain{kind}"), Action::Write(value))
         } else if kind < load.plain + load.counters {
             (format!("counter{kind}.{fresh}"), Action::Increment(1))
-        } else if dice.bool() {
+        } else if rng.bool() {
             let action = Action::CompareAndSet { expected: None, new: value };
             (format!("guarded{kind}.{fresh}"), action)
         } else {

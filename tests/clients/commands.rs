@@ -69,7 +69,7 @@ const DATABASES: &[&str] = &[
     "expire KEY 1000", "persist KEY", "rename KEY KEY", "exists KEY KEY",
 ];
 
-fn word(template: &str, dice: &mut Rng, step: usize) -> Option<String> {
+fn word(template: &str, rng: &mut Rng, step: usize) -> Option<String> {
     let choices: &[&str] = match template {
         "KEY" => &["a", "b"],
         "GROUP" => &["g", "g", "h"],
@@ -86,21 +86,21 @@ fn word(template: &str, dice: &mut Rng, step: usize) -> Option<String> {
         "OVERFLOW" => &["wrap", "sat", "fail"],
         "AMOUNT" => &["1", "-1", "100", "-200", "70000", "4611686018427387904"],
         "DATABASE" => &["0", "1", "1", "15", "16", "x"],
-        "NEXT" => return Some(format!("{step}-{}", ["0", "1", "*"][dice.usize(..3)])),
-        "ID" if dice.u8(..8) > 0 => {
-            return Some(format!("{}-{}", step.saturating_sub(dice.usize(..30)), dice.u8(..2)));
+        "NEXT" => return Some(format!("{step}-{}", ["0", "1", "*"][rng.usize(..3)])),
+        "ID" if rng.u8(..8) > 0 => {
+            return Some(format!("{}-{}", step.saturating_sub(rng.usize(..30)), rng.u8(..2)));
         }
         "ID" => &["0", "$", "x", "5"],
-        "BOUND" if dice.bool() => {
-            return Some(format!("{}{}", ["", "("][dice.usize(..2)], dice.usize(..=step)));
+        "BOUND" if rng.bool() => {
+            return Some(format!("{}{}", ["", "("][rng.usize(..2)], rng.usize(..=step)));
         }
         "BOUND" => &["-", "+"],
         _ => match template.strip_prefix('?') {
-            Some(rest) => return dice.bool().then(|| word(rest, dice, step)).flatten(),
+            Some(rest) => return rng.bool().then(|| word(rest, rng, step)).flatten(),
             None => &[template],
         },
     };
-    Some(choices[dice.usize(..choices.len())].to_owned())
+    Some(choices[rng.usize(..choices.len())].to_owned())
 }
 
 /// Removes times, the sign of a zero score, and figures of Redis' internal structures.
@@ -150,16 +150,16 @@ fn random_commands_get_the_replies_of_redis() {
         .cycle()
         .zip(0..7 * rounds)
     {
-        let (mut dice, mut story) = (Rng::with_seed(seed), Vec::new());
+        let (mut rng, mut story) = (Rng::with_seed(seed), Vec::new());
         clients
             .iter_mut()
             .for_each(|client| drop([client.ask(&["FLUSHALL"]), client.ask(&["SELECT", "0"])]));
         for step in 1..200 {
-            let template = templates[dice.usize(..templates.len())];
+            let template = templates[rng.usize(..templates.len())];
             let words: Vec<String> =
-                template.split(' ').filter_map(|it| word(it, &mut dice, step)).collect();
+                template.split(' ').filter_map(|it| word(it, &mut rng, step)).collect();
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            let is_queued = template.contains("TIMEOUT") || dice.u8(..5) == 0;
+            let is_queued = template.contains("TIMEOUT") || rng.u8(..5) == 0;
             let [ours, theirs] = clients.each_mut().map(|client| ask(client, &words, is_queued));
             story.push(words.join(" "));
             if ours != theirs {

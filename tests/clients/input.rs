@@ -93,13 +93,13 @@ fn half_open_connections_cost_little() {
 /// Ten thousand requests of all kinds, wrong ones and lines typed by a person among them. As the first one
 /// deletes everything, what is answered depends on them only.
 fn pipeline(mode: &str) -> Vec<u8> {
-    let mut dice = fastrand::Rng::with_seed(1);
+    let mut rng = fastrand::Rng::with_seed(1);
     let mut bytes = b"FLUSHALL\r\n".to_vec();
     let longest = format!("ECHO {}\r\n", "x".repeat(64 * 1024 - 6));
     for number in 1..9_998 {
-        let key = dice.u8(b'a'..b'i') as char;
-        let value = "v".repeat(dice.usize(..300));
-        let request: &[&str] = match dice.u8(..21) {
+        let key = rng.u8(b'a'..b'i') as char;
+        let value = "v".repeat(rng.usize(..300));
+        let request: &[&str] = match rng.u8(..21) {
             0..4 => &["SET", "text", &value],
             4..7 => &["GET", "text"],
             7 => &["MGET", "text", "none", "number"],
@@ -146,10 +146,10 @@ fn answers(door: SocketAddr, pipeline: &[u8], piece_bytes_max: usize) -> Vec<u8>
             let mut told = Vec::new();
             reader.read_to_end(&mut told).map(|_| told)
         });
-        let mut dice = fastrand::Rng::with_seed(piece_bytes_max as u64);
+        let mut rng = fastrand::Rng::with_seed(piece_bytes_max as u64);
         let mut rest = pipeline;
         while !rest.is_empty() {
-            let (piece, after) = rest.split_at(dice.usize(1..=piece_bytes_max.min(rest.len())));
+            let (piece, after) = rest.split_at(rng.usize(1..=piece_bytes_max.min(rest.len())));
             stream.write_all(piece).expect("the node reads on");
             rest = after;
         }

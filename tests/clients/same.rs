@@ -43,12 +43,12 @@ impl Drop for Redis {
     }
 }
 
-fn one_of<'a>(dice: &mut Rng, words: &[&'a str]) -> &'a str {
-    words[dice.usize(..words.len())]
+fn one_of<'a>(rng: &mut Rng, words: &[&'a str]) -> &'a str {
+    words[rng.usize(..words.len())]
 }
 
 /// A request as people write it; a word in capitals within `<` and `>` stands for one that is drawn.
-fn request(dice: &mut Rng) -> Vec<String> {
+fn request(rng: &mut Rng) -> Vec<String> {
     let lists = [
         "RPUSH <L> <MANY>",
         "LPUSH <L> <MANY>",
@@ -127,36 +127,36 @@ fn request(dice: &mut Rng) -> Vec<String> {
         "EXEC 1",
     ];
     let all: [&[&str]; 3] = [&lists, &sorted, &others];
-    let all = all[dice.usize(..all.len())];
+    let all = all[rng.usize(..all.len())];
     let mut words = Vec::new();
-    for word in one_of(dice, all).split(' ') {
-        let member = |dice: &mut Rng| {
-            let most = [5, 30, 150][dice.usize(..3)];
-            format!("m{}", dice.usize(..most))
+    for word in one_of(rng, all).split(' ') {
+        let member = |rng: &mut Rng| {
+            let most = [5, 30, 150][rng.usize(..3)];
+            format!("m{}", rng.usize(..most))
         };
         let scores = ["0", "-0", "1", "2.5", "-3", "10", "inf", "-inf", "7"];
-        let count = [1, 2, 70][dice.usize(..3)];
+        let count = [1, 2, 70][rng.usize(..3)];
         let drawn = match word {
             "<MANY>" => {
-                words.extend((0..count).map(|_| member(dice)));
+                words.extend((0..count).map(|_| member(rng)));
                 continue;
             }
             "<SCORES>" => {
                 for _ in 0..count {
-                    words.extend([one_of(dice, &scores).to_owned(), member(dice)]);
+                    words.extend([one_of(rng, &scores).to_owned(), member(rng)]);
                 }
                 continue;
             }
-            "<M>" => member(dice),
+            "<M>" => member(rng),
             "<NUMBER>" => {
-                one_of(dice, &["0", "1", "2", "-1", "-2", "5", "40", "-100", "200"]).into()
+                one_of(rng, &["0", "1", "2", "-1", "-2", "5", "40", "-100", "200"]).into()
             }
-            "<BOUND>" => one_of(dice, &["-inf", "+inf", "(1", "1", "(-3", "7", "(10", "0"]).into(),
-            "<ANY>" => one_of(dice, &["l1", "l2", "z1", "z2", "s1", "s2", "h1", "h2", "t1"]).into(),
+            "<BOUND>" => one_of(rng, &["-inf", "+inf", "(1", "1", "(-3", "7", "(10", "0"]).into(),
+            "<ANY>" => one_of(rng, &["l1", "l2", "z1", "z2", "s1", "s2", "h1", "h2", "t1"]).into(),
             // Now and then a key of another kind.
-            key if key.starts_with('<') && dice.u8(..40) == 0 => "t1".into(),
+            key if key.starts_with('<') && rng.u8(..40) == 0 => "t1".into(),
             key if key.starts_with('<') => {
-                format!("{}{}", key[1..key.len() - 1].to_lowercase(), dice.u8(1..3))
+                format!("{}{}", key[1..key.len() - 1].to_lowercase(), rng.u8(1..3))
             }
             word => word.into(),
         };
@@ -197,13 +197,13 @@ fn encode<'a>(requests: impl IntoIterator<Item = &'a Vec<String>>) -> String {
 #[test]
 fn redis_answers_the_same() {
     let (mut clients, _servers) = both();
-    let mut dice = Rng::with_seed(11);
+    let mut rng = Rng::with_seed(11);
     let mut queued: Option<Vec<Vec<String>>> = None;
     for client in &mut clients {
         client.ask(&["FLUSHALL"]);
     }
     for _ in 0..REQUESTS / TOGETHER {
-        let requests: Vec<_> = (0..TOGETHER).map(|_| request(&mut dice)).collect();
+        let requests: Vec<_> = (0..TOGETHER).map(|_| request(&mut rng)).collect();
         let bytes = encode(&requests);
         clients.iter_mut().for_each(|client| client.send(bytes.as_bytes()));
         for words in requests {
@@ -250,7 +250,7 @@ const HELD: &[&str] = &[
 ];
 
 /// Any words behind the name of a command, now and then some that it knows.
-fn rubbish(dice: &mut Rng, name: &str) -> Vec<String> {
+fn rubbish(rng: &mut Rng, name: &str) -> Vec<String> {
     let keys = ["s1", "s2", "s3", "s4", "l1", "l2", "t1", "h1", "z1", "z2", "no", "no", ""];
     let numbers = [
         "0",
@@ -319,15 +319,15 @@ fn rubbish(dice: &mut Rng, name: &str) -> Vec<String> {
         "limit",
     ];
     let mut words: Vec<String> = name.split('|').map(str::to_owned).collect();
-    for at in 0..dice.usize(..7) {
-        let all: &[&str] = match dice.u8(..10) {
+    for at in 0..rng.usize(..7) {
+        let all: &[&str] = match rng.u8(..10) {
             0..8 if at == 0 => &keys,
             0..5 => &numbers,
             5..8 => &options,
             8 => &keys,
             _ => &["a", "b", "x", "f"],
         };
-        words.push(one_of(dice, all).to_owned());
+        words.push(one_of(rng, all).to_owned());
     }
     words
 }
@@ -398,12 +398,12 @@ fn redis_refuses_the_same() {
     assert!(names.len() > 100, "most commands are compared: {names:?}");
     let held: Vec<Vec<String>> =
         HELD.iter().map(|it| it.split(' ').map(str::to_owned).collect()).collect();
-    let mut dice = Rng::with_seed(12);
+    let mut rng = Rng::with_seed(12);
     for _ in 0..REQUESTS / TOGETHER {
         let requests: Vec<_> = (0..TOGETHER)
             .map(|_| {
-                let name = &names[dice.usize(..names.len())];
-                rubbish(&mut dice, name)
+                let name = &names[rng.usize(..names.len())];
+                rubbish(&mut rng, name)
             })
             .collect();
         let bytes: String = requests.iter().map(|it| encode(&held) + &encode([it])).collect();

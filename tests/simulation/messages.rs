@@ -140,7 +140,7 @@ impl Pair {
                 assert!(number < 10_000, "an endless conversation");
             }
             if interval == 5 {
-                self.handle(ONE, Input::Request(Token(9), Request::Rebuild));
+                self.handle(ONE, Input::Request(Token(9), Request::Resync));
             }
             self.now = self.now + Duration::from_secs(1);
             self.handle(ONE, Input::Wake(WallTime(0)));
@@ -457,7 +457,7 @@ fn members_talk_and_agree() {
     assert!(["greet", "report", "delta"].iter().all(|kind| kinds.contains_key(kind)), "{kinds:?}");
     assert!(horizons > 0 && pair.one.counters().tombstones_collected > 0);
     pair.settle();
-    assert!(pair.agree() && !pair.one.is_filling());
+    assert!(pair.agree() && !pair.one.is_resyncing());
 }
 
 /// Any byte of a greeting or report may be another one, behind a right checksum.

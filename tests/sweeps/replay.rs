@@ -15,7 +15,7 @@ fn the_same_seed_tells_the_same_story_byte_for_byte() {
     for scenario in SCENARIOS {
         let (one, other) = (tell(scenario, 3), tell(scenario, 3));
         assert!(one.1.text() == other.1.text(), "{}", scenario.name);
-        assert_eq!(one.0.fault, None, "{}", one.0.replay());
+        assert_eq!(one.0.violation, None, "{}", one.0.replay());
         assert_ne!(one.1.text(), tell(scenario, 4).1.text(), "{}", scenario.name);
     }
 }

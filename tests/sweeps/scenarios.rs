@@ -77,8 +77,8 @@ fn every_partitioned_scenario_holds_over_many_seeds() {
 #[test]
 fn late_writes_of_a_retired_replica_raise_no_alarm() {
     let scenario = partitioned::SCENARIOS.iter().find(|it| it.name == "shards-orphans").unwrap();
-    let fault = scenario.run(4, None, None).fault;
-    assert_eq!(fault.map(|it| it.to_string()), None);
+    let violation = scenario.run(4, None, None).violation;
+    assert_eq!(violation.map(|it| it.to_string()), None);
 }
 
 /// Only the member that is away has a write, and the cluster deletes its key with no backlog. The write survives, as
@@ -87,7 +87,7 @@ fn late_writes_of_a_retired_replica_raise_no_alarm() {
 #[ignore = "a known fault"]
 fn known_fault_the_checker_rejects_a_write_that_survives_a_forgotten_delete() {
     let scenario = partitioned::Scenario::named("shards-orphans").unwrap();
-    assert_eq!(scenario.run(910_002, None, None).fault, None);
+    assert_eq!(scenario.run(910_002, None, None).violation, None);
 }
 
 /// Messages that waited during the pause bring the log's time to within the allowed skew.
@@ -95,15 +95,15 @@ fn known_fault_the_checker_rejects_a_write_that_survives_a_forgotten_delete() {
 fn a_paused_machine_that_has_nearly_caught_up_grants_no_short_lock() {
     let scenario = STRONG.iter().find(|it| it.name == "log").unwrap();
     for seed in [31_070_300, 31_070_307] {
-        let fault = trial::run(scenario.plan(seed, None), None).fault;
-        assert_eq!(fault.map(|it| it.to_string()), None);
+        let violation = trial::run(scenario.plan(seed, None), None).violation;
+        assert_eq!(violation.map(|it| it.to_string()), None);
     }
 }
 
 #[test]
 fn a_second_voter_does_not_confirm_the_short_lock_of_a_paused_machine() {
     let scenario = partitioned::Scenario::named("shards-away").unwrap();
-    assert_eq!(scenario.run(42_070_304, None, None).fault, None);
+    assert_eq!(scenario.run(42_070_304, None, None).violation, None);
 }
 
 /// Progress with large values on narrow links.
@@ -121,7 +121,8 @@ fn hold_long_runs(kinds: usize, writes_min: u64, run: impl Fn(usize, u64) -> Ver
     let run = |number: u64| run((number % kinds) as usize, first + number / kinds);
     let (mut failures, mut writes, mut switches) = (Vec::new(), 0, 0);
     parallel::in_order(seeds * kinds, run, |verdict| {
-        failures.extend(verdict.fault.as_ref().map(|it| format!("{it}\n    {}", verdict.replay())));
+        failures
+            .extend(verdict.violation.as_ref().map(|it| format!("{it}\n    {}", verdict.replay())));
         (writes, switches) = (writes + verdict.writes as u64, switches + verdict.switches);
         ControlFlow::Continue(())
     });
@@ -153,8 +154,12 @@ fn every_partitioned_checker_notices_its_defect() {
         (Defect::TrimsStreams, "shards-strong", "stream"),
     ] {
         let scenario = partitioned::Scenario::named(scenario).unwrap();
-        let mut faults = (1..=99).filter_map(|seed| scenario.run_with_defect(seed, defect).fault);
-        assert!(faults.any(|fault| fault.checker == checker), "{checker} misses {defect:?}");
+        let mut violations =
+            (1..=99).filter_map(|seed| scenario.run_with_defect(seed, defect).violation);
+        assert!(
+            violations.any(|violation| violation.checker == checker),
+            "{checker} misses {defect:?}"
+        );
     }
 }
 
@@ -192,22 +197,22 @@ fn hold(scenarios: &[Scenario]) -> Vec<Verdict> {
         let (died, conflicts): (usize, u64) =
             of().fold((0, 0), |sum, verdict| (sum.0 + verdict.died, sum.1 + verdict.conflicts));
         let switches: usize = of().map(|verdict| verdict.switches).sum();
-        let failed = of().filter(|verdict| verdict.fault.is_some()).count();
+        let failed = of().filter(|verdict| verdict.violation.is_some()).count();
         println!(
             "{:>19}: {} runs, {failed} failed; {writes} writes, {conflicts} conflicts, {died} died, {switches} switches, {steps} steps",
             scenario.name,
             of().count(),
         );
     }
-    let failures: Vec<_> = verdicts.iter().filter(|verdict| verdict.fault.is_some()).collect();
+    let failures: Vec<_> = verdicts.iter().filter(|verdict| verdict.violation.is_some()).collect();
     let mut by_checker = std::collections::BTreeMap::<_, u32>::new();
-    for fault in failures.iter().filter_map(|verdict| verdict.fault.as_ref()) {
-        *by_checker.entry(fault.checker).or_default() += 1;
+    for violation in failures.iter().filter_map(|verdict| verdict.violation.as_ref()) {
+        *by_checker.entry(violation.checker).or_default() += 1;
     }
     eprintln!("{by_checker:?}");
     for verdict in failures.iter().take(FAILURES_TOLD_MAX) {
-        if let Some(fault) = &verdict.fault {
-            eprintln!("{fault}\n    {}", verdict.replay());
+        if let Some(violation) = &verdict.violation {
+            eprintln!("{violation}\n    {}", verdict.replay());
         }
     }
     assert!(failures.is_empty(), "{} of {} runs failed", failures.len(), verdicts.len());
@@ -223,7 +228,7 @@ fn a_lost_primary_does_not_hold_up_a_move() {
         [("shards-outvoted", 45), ("shards-outvoted", 51), ("shards-replace", 17)]
     {
         let verdict = partitioned::Scenario::named(scenario).unwrap().run(seed, None, None);
-        assert!(verdict.fault.is_none(), "{}", verdict.replay());
+        assert!(verdict.violation.is_none(), "{}", verdict.replay());
     }
 }
 
@@ -233,14 +238,14 @@ fn a_move_during_a_switch_keeps_every_increment_and_finishes() {
     let scenario = partitioned::Scenario::named("shards-mixed").unwrap();
     for (seed, nodes) in [(77_100_039, 5), (918_273_035, 3)] {
         let verdict = scenario.run(seed, Some(nodes), None);
-        assert_eq!(verdict.fault, None, "{}", verdict.replay());
+        assert_eq!(verdict.violation, None, "{}", verdict.replay());
     }
 }
 
 fn assert_pictures_hold(name: &str, seeds: &[u64]) {
     let scenario = load::Scenario::named(name).expect("it is a scenario");
     let verdicts = seeds.iter().map(|seed| scenario.run(*seed, None, None));
-    let broken = Vec::from_iter(verdicts.filter(|it| it.fault.is_some()).map(|it| it.replay()));
+    let broken = Vec::from_iter(verdicts.filter(|it| it.violation.is_some()).map(|it| it.replay()));
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
@@ -285,5 +290,5 @@ fn known_fault_a_small_write_is_slow_after_a_short_failover() {
 #[test]
 fn a_growing_cluster_serves_after_its_faults() {
     let plan = Scenario::named("log-grows").expect("it is a scenario").plan(75, None);
-    assert_eq!(trial::run(plan, None).fault, None);
+    assert_eq!(trial::run(plan, None).violation, None);
 }

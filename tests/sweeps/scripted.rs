@@ -6,18 +6,18 @@ use std::time::Duration;
 use quorumor::protocol::operation::Mode;
 use quorumor::protocol::profile::Profile;
 use quorumor::server::Layout;
-use quorumor::sim::check::Fault;
+use quorumor::sim::check::Violation;
 use quorumor::sim::load::{Cluster, Conditions};
 
 pub(crate) const MS: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 /// A fault that the test harness prints line by line.
-pub(crate) struct Broken(Fault);
+pub(crate) struct Broken(Violation);
 
-impl From<Fault> for Broken {
-    fn from(fault: Fault) -> Self {
-        Self(fault)
+impl From<Violation> for Broken {
+    fn from(violation: Violation) -> Self {
+        Self(violation)
     }
 }
 
@@ -50,7 +50,7 @@ impl Setup {
         nodes: usize,
         voters: usize,
         profile: Profile,
-    ) -> Result<Cluster, Fault> {
+    ) -> Result<Cluster, Violation> {
         let mut conditions = Conditions::new(nodes, profile);
         if self.is_partitioned {
             conditions.layout = Some(Layout::new(1, voters).expect("a valid layout"));

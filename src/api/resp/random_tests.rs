@@ -56,8 +56,7 @@ impl SequentialStore {
         let is_memory_full = false;
         let bytes = task.encode(is_memory_full);
         let task = Task::decode(&bytes).unwrap();
-        // `dice` is the seed for the command's random choices.
-        let moment = Moment { wall: WallTime(now), dice: self.lamport };
+        let moment = Moment { wall: WallTime(now), seed: self.lamport };
         let executed = task.execute(&self.store, moment, Mode::Strong, Origin(1), is_memory_full);
         assert!(task.step.is_write() || executed.cells.is_empty(), "{task:?}");
         let first_seq = self.lamport + 1;

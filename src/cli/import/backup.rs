@@ -195,8 +195,7 @@ impl Piece {
         let call = Call::new(owned.arguments()).ok()?;
         let step = call.step(self.now, None)?.ok()?;
         let task = Task::new(Context { database: self.database, ..Context::default() }, step);
-        // `dice` is the seed for random choices, which these reads do not make.
-        Some(task.read_store(&self.store, Moment { wall: self.now, dice: 0 }).answer)
+        Some(task.read_store(&self.store, Moment { wall: self.now, seed: 0 }).answer)
     }
 }
 

@@ -337,8 +337,8 @@ pub(in crate::lab) async fn poll_until<T>(
 /// Whether the running replicas of each shard have the same writes and data, and none of them is resyncing.
 fn replicas_agree(hosts: &impl Hosts, placement: &Placement) -> bool {
     placement.shards.iter().all(|shard| {
-        // A replica that is resyncing (`is_filling`) yields `None`, which counts as disagreement.
-        let summary = |replica: &Shard, _| (!replica.is_filling()).then(|| replica.summary());
+        // A replica that is resyncing yields `None`, which counts as disagreement.
+        let summary = |replica: &Shard, _| (!replica.is_resyncing()).then(|| replica.summary());
         let mut summaries =
             shard.replicas.iter().filter_map(|node| hosts.with_shard(*node, shard.id, summary));
         summaries

@@ -261,8 +261,7 @@ impl BatchExecutor {
         batch: &Batch,
     ) -> Option<Outcome> {
         let (kind, ticket) = (call.kind, call.ticket.as_deref().copied());
-        // `dice` is the task's random seed.
-        let moment = Moment { wall: cx.wall, dice: self.rng.u64(..) };
+        let moment = Moment { wall: cx.wall, seed: self.rng.u64(..) };
         // An unwritable node refuses all writes. One that is only short of disk space refuses those that add data.
         let shortage = || cx.shortage_reason.filter(|_| task.step.needs_disk_space());
         let is_urgent = is_exempt(cx, call) && task.deletes_keys();

@@ -485,7 +485,7 @@ mod tests {
                 Some(History { dots: vec![Dot { origin, seq: 2 }], seen: Seen::default() });
             let keys = vec![OrphanedKey { key: Argument(b"n"), cells, history }];
             let task = Task::new(Context::default(), Step::Adopt { keys, overwrites });
-            let moment = Moment { wall: WallTime(1), dice: 0 };
+            let moment = Moment { wall: WallTime(1), seed: 0 };
             let is_out_of_memory = false;
             let done = task.execute(&Store::new(0), moment, mode, Origin(8), is_out_of_memory);
             let Answer::Array(answers) = done.answer else { panic!("{:?}", done.answer) };

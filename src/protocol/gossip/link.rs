@@ -6,7 +6,7 @@
 //! cleared, and sends writes only if the peer has cleared it too. A *quarantined* peer has violated the protocol, and
 //! is ignored until its link goes down.
 //!
-//! In a handshake, `filling` says that the sender wants a full copy, and sends no data until it has it. The `floor` of
+//! A sender whose handshake has `wants_full_copy` sends no data until it has that copy. The `floor` of
 //! a version vector is a number that identifies the latest fold that its node has applied.
 
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl Gossip {
         let we_await_full_copy = self.awaits_full_copy(state, peer);
         let link = self.peers.live_mut(peer)?;
         (link.clearance, link.awaits_full_copy, link.start_mode) =
-            (clearance, handshake.filling, handshake.start);
+            (clearance, handshake.wants_full_copy, handshake.start);
         // A changed floor shows that the peer has applied a fold. It has then aborted the deltas that it was sending,
         // so this node drops its side of them below.
         let their_vector = &handshake.digest.0;
@@ -88,7 +88,7 @@ impl Gossip {
         let is_peer_cleared = clearance == Clearance::Active;
         let has_cleared_us =
             handshake.clearance_of(state.config().origin) == Some(Clearance::Active);
-        link.accepts_writes = is_peer_cleared && !handshake.filling;
+        link.accepts_writes = is_peer_cleared && !handshake.wants_full_copy;
         // A damaged replica lacks `Duty::Vouch`: part of its journal is lost, so its vector may list writes that it no
         // longer has, and it must send no data. A replica with late writes sends none either.
         let may_send = state.may(Duty::Vouch) && state.store().withheld_late_dots().is_none();

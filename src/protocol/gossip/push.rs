@@ -410,7 +410,7 @@ mod tests {
     /// Adds a set member.
     fn submit(shard: &mut Shard, time: Time, name: &str, output: &mut Output) {
         let operation = Operation::Sets(Sets::Add("s".into(), vec![name.as_bytes().into()]));
-        let moment = Moment { wall: WallTime(1_000), dice: 0 };
+        let moment = Moment { wall: WallTime(1_000), seed: 0 };
         shard.execute(time, Token::default(), &operation, Some(moment), output);
     }
 

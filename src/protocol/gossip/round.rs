@@ -388,7 +388,7 @@ impl Gossip {
             if exchange.is_overrun() {
                 self.exchanges.outgoing.swap_remove(index);
                 state.counters_mut().deltas_given_up += 1;
-                output.events.push(Event::GivenUp { peer, round });
+                output.events.push(Event::DeltaAbandoned { peer, round });
                 return;
             }
             let bytes_max = state.config().delta_bytes_max;
@@ -499,7 +499,7 @@ impl Gossip {
         for (peer, round) in self.exchanges.remove(should_abort) {
             self.exchanges.pacing.end_request(PeerRound { peer, round });
             state.counters_mut().deltas_given_up += 1;
-            output.events.push(Event::GivenUp { peer, round });
+            output.events.push(Event::DeltaAbandoned { peer, round });
         }
     }
 
@@ -533,8 +533,7 @@ impl Gossip {
         incoming.new_write_count += new_write_count;
         incoming.record_received(load, expected);
         let Some(captured) = incoming.record_applied(number, captured, now) else {
-            // `Filling` reports the progress of a multi-chunk delta.
-            output.events.extend(self.exchanges.progress().map(Event::Filling));
+            output.events.extend(self.exchanges.progress().map(Event::DeltaProgress));
             let lane = Lane::Exchange { round, last: false };
             state.sender().send(peer, lane, Message::Credit { round }, output);
             return None;
@@ -597,7 +596,7 @@ impl Gossip {
         result.map_err(|violation| self.on_violation(state, peer, violation, output)).is_ok()
     }
 
-    /// Ends a complete delta: reports it (`Event::Filled`), finishes the repair if the delta was part of one, opens
+    /// Ends a complete delta: reports it (`Event::DeltaReceived`), finishes the repair if the delta was part of one, opens
     /// the rounds and requests the offers that have waited for it, and closes the stream of `Credit` messages.
     pub(crate) fn end_delta(
         &mut self,
@@ -609,7 +608,7 @@ impl Gossip {
         let CompletedDelta { peer, incoming, has_credit_stream } = delta;
         let round = incoming.round;
         state.counters_mut().deltas_filled += 1;
-        output.events.push(Event::Filled { peer, round, writes: incoming.new_write_count });
+        output.events.push(Event::DeltaReceived { peer, round, writes: incoming.new_write_count });
         self.finish_repair(state, peer, round, output);
         if incoming.is_multi_chunk() {
             self.open_postponed_rounds(state, now, output);

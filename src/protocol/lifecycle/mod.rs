@@ -2,7 +2,7 @@
 //!
 //! - Members: `roster` lists them, and `startup` takes a new one to full membership.
 //! - Returning members: `backlog` keeps the tombstones that they need to catch up by gossip. If those are gone,
-//!   `rebuild` fetches a full copy and `join` merges it. `backdate` writes the tombstones for deletes that must be
+//!   `resync` fetches a full copy and `join` merges it. `backdate` writes the tombstones for deletes that must be
 //!   repeated with a past stamp.
 //! - Freeing memory: `stability` collects tombstones, `expiry` purges expired keys, `folding` drops finished origins,
 //!   `budget` and `eviction` evict keys, and `sweep` deletes flushed keys.
@@ -15,8 +15,8 @@ pub(crate) mod eviction;
 pub mod expiry;
 pub(crate) mod folding;
 pub(crate) mod join;
-pub mod rebuild;
 pub mod restore;
+pub mod resync;
 pub mod roster;
 pub mod stability;
 pub(crate) mod startup;

@@ -4,7 +4,7 @@
 //! (`protocol::write`). Otherwise it hands the task to `strong`, and the outcome comes later. A read that may be stale
 //! is answered at once in both modes, and a blocked client is parked.
 //!
-//! A `Moment` is the wall time and the random seed (`dice`) with which a task executes.
+//! A `Moment` is the wall time and the random seed with which a task executes.
 //!
 //! The shard may delay pushes in order to batch them. So `write_locally`, `queue` and `evict` first call
 //! `restore_held_pushes`, which moves the delayed pushes back into the output, where a new write's push can join them.
@@ -249,7 +249,7 @@ impl Shard {
         // The step only frees memory, so it must run even if the node is full.
         let is_full = false;
         let operation = Task::new(Context::default(), step).encode(is_full);
-        let moment = Moment { wall: self.state.wall(), dice: 0 };
+        let moment = Moment { wall: self.state.wall(), seed: 0 };
         self.run_strong(
             now,
             StrongInput::Call(Requester::Internal, Call::new(operation, moment)),

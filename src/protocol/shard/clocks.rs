@@ -33,7 +33,7 @@ impl Shard {
     }
 
     pub(super) fn record_peer_clock(&mut self, now: Time, peer: NodeId, handshake: &Handshake) {
-        let wall = handshake.knows.as_ref().map_or(WallTime(0), |group_info| group_info.wall);
+        let wall = handshake.group_info.as_ref().map_or(WallTime(0), |group_info| group_info.wall);
         self.state.peer_clocks_mut().record(now, peer, wall);
     }
 

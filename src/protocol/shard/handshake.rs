@@ -19,15 +19,7 @@
 //!
 //! Each node gives each peer a `Clearance`, which says whether it accepts that peer's data, and reports it in the
 //! handshake. To open or close a link here means to start or stop gossip on it; the connection stays up. The source is
-//! the peer whose full copy this replica fetches. Some released names need translating:
-//!
-//! - `Message::Greet` carries a handshake.
-//! - `Handshake::filling`: the sender wants a full copy from the receiver, and sends it no data meanwhile.
-//! - `Handshake::asks`: the sender wants a handshake in reply.
-//! - `Handshake::yours`: the receiver's highest incarnation number that the sender knows.
-//! - `Distrust` is the reason for a resync. `Amnesia` means that peers hold writes of this node that it has lost.
-//! - `Event::Rebuilding` and `Event::Rebuilt` report the start of a fetch and the end of a join. The counter `rebuilds`
-//!   counts resyncs, and joins outside a resync.
+//! the peer whose full copy this replica fetches.
 
 use super::Shard;
 use crate::protocol::lifecycle::folding::can_apply;
@@ -88,7 +80,7 @@ impl Shard {
         let (group_info, start) =
             (voters::group_info(view, peer), self.strong.switch().announced_start(view));
         let mut handshake =
-            Handshake { knows: Some(group_info), direct: is_local, start, ..handshake };
+            Handshake { group_info: Some(group_info), direct: is_local, start, ..handshake };
         if self.state.fold().is_some()
             && self.gossip.peers().live(peer).is_some_and(|link| link.must_adopt_fold)
         {
@@ -97,7 +89,7 @@ impl Shard {
             // so that the peer adopts this node's fold whatever its roster says.
             handshake.rank.members = Rank::SUCCESSOR;
         }
-        self.state.sender().send(peer, Lane::Push, Message::Greet(Box::new(handshake)), output);
+        self.state.sender().send(peer, Lane::Push, Message::Handshake(Box::new(handshake)), output);
     }
 
     /// Exchanges handshakes with all peers.
@@ -145,7 +137,7 @@ impl Shard {
             // The peer is no member of this replica's cluster, so its copy would repair nothing.
             return;
         }
-        if handshake.filling {
+        if handshake.wants_full_copy {
             // The peer is about to join a full copy, which may change its cells. So forget that they differed from
             // ours.
             self.gossip.forget_difference(peer);
@@ -176,7 +168,7 @@ impl Shard {
         {
             return self.resync.mark_never_had_peer();
         }
-        if handshake.filling && self.gossip.full_copy_source() == Some(peer) {
+        if handshake.wants_full_copy && self.gossip.full_copy_source() == Some(peer) {
             // This node's source is itself waiting for a full copy, so it cannot send one.
             self.gossip.close(&mut self.state, peer, output);
         }
@@ -249,7 +241,7 @@ impl Shard {
         // Merge the peer's own roster entry, unless the roster shows that this incarnation has ended. The peer must
         // have passed the check above, or be waiting for a full copy.
         if !self.roster.has_ended(peer, handshake.incarnation)
-            && (has_required_dots || handshake.filling)
+            && (has_required_dots || handshake.wants_full_copy)
             && let Some(entry) = handshake.entry.take()
         {
             self.writer().merge_roster_entry(peer, origin, entry, output);
@@ -304,7 +296,10 @@ impl Shard {
         output: &mut Output,
     ) -> bool {
         let (theirs, ours) = (handshake.digest.0.fold_order(), self.state.vector().fold_order());
-        if handshake.filling || self.gossip.awaits_full_copy(&self.state, peer) || theirs == ours {
+        if handshake.wants_full_copy
+            || self.gossip.awaits_full_copy(&self.state, peer)
+            || theirs == ours
+        {
             return true;
         }
         // While this node is fenced for a mode switch, it takes a fold only from a member that takes part in the same
@@ -449,7 +444,7 @@ impl Shard {
     ) -> bool {
         // Take no copy from a peer in another epoch, which may have been left out of a mode switch.
         if self.gossip.full_copy_source().is_some()
-            || handshake.filling
+            || handshake.wants_full_copy
             || epoch != self.state.epoch()
             || self.roster.is_leaving()
         {
@@ -463,19 +458,19 @@ impl Shard {
         }
         self.gossip.close(&mut self.state, peer, output);
         self.resync.choose_source(&mut self.gossip, now, peer);
-        output.events.push(Event::Rebuilding { why: Distrust::Behind });
+        output.events.push(Event::FullCopyRequested { why: Distrust::Behind });
         self.exchange_handshakes(now, peer, output);
         true
     }
 
     /// Whether this node is resyncing: it sends no data to its peers until it has joined a peer's full copy.
-    pub fn is_filling(&self) -> bool {
+    pub fn is_resyncing(&self) -> bool {
         self.state.integrity().is_resyncing()
     }
 
     /// Whether a live peer has reported that it waits for a full copy: it is resyncing, or fetches this node's copy for
     /// a join.
-    pub fn fills_itself(&self, peer: NodeId) -> bool {
+    pub fn peer_wants_full_copy(&self, peer: NodeId) -> bool {
         self.view().is_peer_resyncing(peer)
     }
 
@@ -501,7 +496,7 @@ impl Shard {
             // The resync replaces the cells, so the differences found so far are obsolete.
             self.gossip.give_up_repair();
         }
-        output.events.push(Event::Rebuilding { why: reason });
+        output.events.push(Event::FullCopyRequested { why: reason });
         self.enroll_self(now, output);
         self.handshake_all(now, output);
         true
@@ -519,7 +514,7 @@ impl Shard {
         // unreachable member may have them, so such a node does not give up until it has links to all members.
         let has_all_links =
             self.roster.active_members().all(|(node, _)| self.gossip.is_linked(&self.state, node));
-        let has_no_source = peers.iter().all(|peer| self.fills_itself(*peer))
+        let has_no_source = peers.iter().all(|peer| self.peer_wants_full_copy(*peer))
             && (!self.strong.hard_state().left_out || has_all_links);
         if has_no_source && !peers.is_empty() && self.resync.has_waited_enough(now) {
             return self.join(now, None, output);
@@ -586,7 +581,7 @@ impl Shard {
         self.resync.end();
 
         self.reset_after_join(now, source, running_resync.is_some(), output);
-        output.events.push(Event::Rebuilt {
+        output.events.push(Event::Joined {
             kept: usize::try_from(unseen_by_peer.dots()).unwrap_or(usize::MAX),
         });
         self.handshake_all(now, output);

@@ -2,8 +2,6 @@
 //!
 //! Some names from other modules need a word:
 //!
-//! - `fills_itself` says whether a peer waits for a full copy, and `Handshake::filling` whether the handshake's sender
-//!   does.
 //! - `gossip.full_copy_source()` is the peer whose full copy this node is fetching, if any.
 //! - `HardState::is_unsynced` records durably that a long catch-up is incomplete.
 
@@ -151,7 +149,7 @@ impl Shard {
         let is_unknown = |origin| self.state.causal_context().last_seq(origin, u64::MAX) == 0;
         !self.state.horizon().is_empty()
             && handshake.rank.members > 1
-            && !handshake.filling
+            && !handshake.wants_full_copy
             && self.roster.members().all(|(node, _)| node == self.state.config().node)
             && handshake.digest.0.iter().all(|(origin, _)| is_unknown(origin))
     }
@@ -259,7 +257,7 @@ impl Shard {
         let is_lowest_and_linked =
             || self.roster.awaited_members().all(|(node, _)| node >= own && self.is_open_to(node));
         let has_leaving_or_resyncing_peer =
-            || self.peers().any(|peer| has_left(peer) || self.fills_itself(peer));
+            || self.peers().any(|peer| has_left(peer) || self.peer_wants_full_copy(peer));
         let has_strong_epoch_base = || {
             ledger
                 .opened

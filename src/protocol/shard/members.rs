@@ -40,8 +40,8 @@ impl Shard {
         let live_link = match message {
             // A shard without a roster uses no handshakes.
             _ if !self.state.config().roster => return true,
-            // Handshakes (`Greet`) and messages other than gossip are accepted without an earlier handshake.
-            Message::Greet(_)
+            // Handshakes and messages other than gossip are accepted without an earlier handshake.
+            Message::Handshake(_)
             | Message::Strong(_)
             | Message::Ask { .. }
             | Message::Answer { .. }

@@ -25,7 +25,7 @@ use crate::protocol::lifecycle::backlog::Backlog;
 use crate::protocol::lifecycle::eviction::Eviction;
 use crate::protocol::lifecycle::expiry::Expiry;
 use crate::protocol::lifecycle::folding::Folding;
-use crate::protocol::lifecycle::rebuild::{Resync, ResyncState};
+use crate::protocol::lifecycle::resync::{Resync, ResyncState};
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::lifecycle::stability::{Collection, Report};
 use crate::protocol::lifecycle::startup::Startup;
@@ -282,7 +282,7 @@ impl Shard {
             // for now. The node takes a new origin later, when a peer's handshake says that it had left.
             Request::Stay => self.enroll_self(now, output),
             // An operator asks for a resync.
-            Request::Rebuild => {
+            Request::Resync => {
                 self.begin_resync(now, Distrust::Asked, None, output);
                 if self.state.integrity().is_resyncing() { Reply::Begun } else { Reply::Nothing }
             }
@@ -433,8 +433,8 @@ impl Shard {
             return;
         }
         let (origin, epoch) = (envelope.origin, envelope.epoch);
-        // Handshakes (`Greet`) and strong mode's messages are how a node learns of a new epoch.
-        let ignores_epoch = matches!(envelope.message, Message::Greet(_) | Message::Strong(_));
+        // Handshakes and strong mode's messages are how a node learns of a new epoch.
+        let ignores_epoch = matches!(envelope.message, Message::Handshake(_) | Message::Strong(_));
         if epoch != self.state.epoch() && !ignores_epoch {
             // Drop the message. A handshake brings the node that is behind up to date.
             self.state.counters_mut().messages_refused += 1;
@@ -465,7 +465,7 @@ impl Shard {
     fn dispatch_message(&mut self, now: Time, from: Sender, message: Message, output: &mut Output) {
         let Sender { peer, origin, epoch } = from;
         match message {
-            Message::Greet(handshake) => {
+            Message::Handshake(handshake) => {
                 self.receive_handshake(now, peer, origin, epoch, *handshake, output)
             }
             Message::Strong(message) => {

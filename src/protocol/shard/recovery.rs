@@ -24,7 +24,7 @@
 use bytes::Bytes;
 
 use super::Shard;
-use crate::protocol::lifecycle::rebuild::ResyncState;
+use crate::protocol::lifecycle::resync::ResyncState;
 use crate::protocol::lifecycle::roster::{INCARNATION_MAX, Roster};
 use crate::protocol::model::cell::{CellWrite, StoredCell};
 use crate::protocol::model::config::Config;

@@ -39,7 +39,7 @@ impl Shard {
         output: &mut Output,
     ) {
         self.set_now(now);
-        let moment = moment.unwrap_or(Moment { wall: self.state.wall(), dice: 0 });
+        let moment = moment.unwrap_or(Moment { wall: self.state.wall(), seed: 0 });
         let outcome =
             self.submit(now, Submission::new(token, &operation.clone().into(), moment), output);
         output.outcomes.extend(outcome.map(|outcome| (token, outcome)));
@@ -459,7 +459,7 @@ fn a_vector_with_an_impossibly_high_sequence_number_is_refused() {
     assert_eq!(violations, [ProtocolViolation::Overclaim { dot }]);
 }
 
-/// The receiver of a delta with several chunks reports its progress (`Event::Filling`) until the delta ends.
+/// The receiver of a delta with several chunks reports its progress (`Event::DeltaProgress`) until the delta ends.
 #[test]
 fn a_long_delta_reports_its_progress() {
     let mut cluster = Cluster::new(2, |config| {
@@ -475,7 +475,7 @@ fn a_long_delta_reports_its_progress() {
         .events
         .iter()
         .filter_map(|event| match event {
-            Event::Filling(progress) => Some(*progress),
+            Event::DeltaProgress(progress) => Some(*progress),
             _ => None,
         })
         .collect();
@@ -493,7 +493,7 @@ fn a_long_delta_reports_its_progress() {
     cluster.set(0, "key", "value");
     cluster.advance(Duration::from_secs(5));
     assert!(cluster.is_converged());
-    assert!(!cluster.events.iter().any(|event| matches!(event, Event::Filling(_))));
+    assert!(!cluster.events.iter().any(|event| matches!(event, Event::DeltaProgress(_))));
 }
 
 /// A node merges the vector at the end of a delta only if the delta answers its own digest. Here it answers another
@@ -596,8 +596,8 @@ fn a_node_that_left_rejoins_only_on_request() {
     assert_eq!(states(&cluster), [Some(State::Left); 3]);
     assert_eq!(cluster.shards[0].state.config().origin, origin);
     assert_eq!(last_own_seq(&cluster), last, "the node announces its leaving only once");
-    // A node that has left also ignores `Rebuild`, the request for a resync.
-    let reply = cluster.handle(0, Input::Request(Token(0), Request::Rebuild));
+    // A node that has left also ignores a request for a resync.
+    let reply = cluster.handle(0, Input::Request(Token(0), Request::Resync));
     assert_eq!(reply, Some(Reply::Nothing));
 
     cluster.handle(0, Input::Request(Token(0), Request::Stay));
@@ -750,7 +750,7 @@ fn a_stalled_sender_does_not_block_catch_up() {
 #[test]
 fn elements_pushed_at_once_give_the_same_list_as_single_pushes() {
     let mut clusters = [0, 1].map(|_| Cluster::new(2, |config| config.value_bytes_max = 9));
-    let (key, moment) = (Argument(b"l"), Moment { wall: WallTime(50), dice: 0 });
+    let (key, moment) = (Argument(b"l"), Moment { wall: WallTime(50), seed: 0 });
     let push = |cluster: &mut Cluster, end, elements: &[&str]| {
         let elements = elements.iter().map(|it| Argument::from(*it)).collect();
         cluster.execute(0, &Operation::Lists(Lists::Push { key, elements, end, present: false }))

@@ -130,7 +130,7 @@ impl Purgeable {
     }
 }
 
-/// The reserved key that stores the watermarks, one cell per member. It keeps its released name.
+/// The reserved key that stores the watermarks, one cell per member.
 pub(crate) const WATERMARKS_KEY: &[u8] = b"\0quorumor/passed";
 
 /// How long a key is kept after it expires, unless a member is short of memory. It exceeds both the clock skew within a

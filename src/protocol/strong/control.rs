@@ -37,16 +37,15 @@ impl Control {
     /// Handles a message about the voter set or a switch.
     pub(crate) fn receive(&mut self, cx: &mut Context<'_>, peer: NodeId, message: StrongMessage) {
         let Self { voters, switch, .. } = self;
-        // The variants keep their released names. `Found`, `Founded` and `Unfound` propose, accept and cancel the first
-        // voter set. `Seat` asks to become a voter. `Succeed` and `Consent` replace a sole voter that has lost its
-        // records.
         match message {
-            StrongMessage::Found { charter: initial_config } => {
+            StrongMessage::Bootstrap { initial_config } => {
                 voters.receive_bootstrap(cx, peer, initial_config)
             }
-            StrongMessage::Founded { id } => voters.receive_bootstrap_consent(cx, peer, id),
-            StrongMessage::Unfound { id } => voters.receive_bootstrap_cancel(cx, id),
-            StrongMessage::Seat { voter } => voters.receive_candidate(cx, peer, voter),
+            StrongMessage::BootstrapConsent { id } => {
+                voters.receive_bootstrap_consent(cx, peer, id)
+            }
+            StrongMessage::CancelBootstrap { id } => voters.receive_bootstrap_cancel(cx, id),
+            StrongMessage::AddVoter { voter } => voters.receive_candidate(cx, peer, voter),
             StrongMessage::Succeed(proposal) => voters::receive_voter_recovery(cx, peer, proposal),
             StrongMessage::Consent { number, held: Digest(vector), lamport } => {
                 let is_accepted = voters.receive_consent(peer, number, vector, lamport);
@@ -80,8 +79,10 @@ impl Control {
     pub(crate) fn apply(&mut self, cx: &mut Context<'_>, entry: Entry<'_>) {
         let Self { voters, switch, .. } = self;
         match entry {
-            // `Seats` adds or removes voters, and `Voters` sets their target number.
-            Entry::Seats { changes, after } => voters.apply_voter_changes(cx, &changes, after),
+            // `ChangeVoters` adds or removes voters, and `Voters` sets their target number.
+            Entry::ChangeVoters { changes, after } => {
+                voters.apply_voter_changes(cx, &changes, after)
+            }
             Entry::Voters { wanted: voter_target, before } => {
                 switch.on_voter_count_decided(voter_target);
                 voters.apply_wanted_voters(cx, voter_target, before);
@@ -110,8 +111,7 @@ impl Control {
     /// Forgets the voter set and the log at the start of a quorum-loss recovery.
     pub(crate) fn reset(&mut self, cx: &mut Context<'_>, voter_target: u32) {
         if cx.hard_state.voter.is_some() {
-            // `Unseated` reports that this member is no longer a voter.
-            cx.forget_voter(StrongEvent::Unseated);
+            cx.forget_voter(StrongEvent::VoteGivenUp);
         }
         // Cancel the switch requests, because one from an earlier change of `--consistency` would undo the mode that
         // the recovery has chosen.

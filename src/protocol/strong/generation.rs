@@ -212,7 +212,7 @@ impl Generations {
         relation: Relation,
     ) {
         // The group info (`knows`) is the peer's view of the voters and of its generation.
-        let group_info = handshake.knows.as_deref();
+        let group_info = handshake.group_info.as_deref();
         let has_same_history = relation == Relation::Same;
         let peer_state = PeerGeneration {
             relation,

@@ -73,14 +73,12 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
 use requests::Requests;
 
-// Among the released names, `Knows` is the strong-mode part of a handshake, and `Start` the mode in which a new cluster
-// should start. `Posture` is the service state without its reason.
 pub use crate::protocol::wire::ledger::Call;
 pub use crate::protocol::wire::ledger::Voter;
 pub use crate::protocol::wire::ledger::{InitialConfig, VOTERS_MAX};
 pub use crate::protocol::wire::orphan::Orphan;
 pub use crate::protocol::wire::outcome::Refusal;
-pub use crate::protocol::wire::strong_message::Knows;
+pub use crate::protocol::wire::strong_message::GroupInfo;
 pub use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 pub use crate::protocol::wire::switch::Start;
 pub use crate::protocol::wire::switch::{SwitchOrder, Switched};

@@ -97,11 +97,11 @@ fn a_non_voter_serves_clients() {
     let written = cluster.status()[0].written;
     // Every member has received (`held`) all cells that the log has written.
     assert!(written > 0 && cluster.status().iter().all(|it| it.held == written));
-    // A voter that is removed from the voter set (`Unseated`) must not report lost records (`Forgot`).
+    // A voter that is removed from the voter set (`VoteGivenUp`) must not report lost records (`Forgot`).
     let order = SwitchOrder { voters: Some(1), ..SwitchOrder::to(Mode::Strong) };
     cluster.request(0, Request::Switch(&order));
     cluster.run_until("one voter", |cluster| {
-        let removals = cluster.events.iter().filter(|(_, it)| *it == StrongEvent::Unseated);
+        let removals = cluster.events.iter().filter(|(_, it)| *it == StrongEvent::VoteGivenUp);
         removals.count() == 2
     });
     assert!(cluster.events.iter().all(|(_, it)| *it != StrongEvent::Forgot));

@@ -131,13 +131,12 @@ mod tests {
     fn a_member_consents_to_one_bootstrap_at_a_time() {
         let (mut parts, mut voters) = (Parts::new(), Voters::default());
         // Cancels the proposal `withdrawn`, offers the proposal `id`, and returns the id that the member consents to.
-        // `Founded` is the message of consent.
         let mut offer = |voters: &mut Voters, withdrawn: u8, id| {
             let mut cx = parts.context();
             voters.receive_bootstrap_cancel(&mut cx, [withdrawn; 16]);
             voters.receive_bootstrap(&mut cx, PEER, initial_config(id));
             match cx.follow_ups[..] {
-                [FollowUp::SendDurably(PEER, StrongMessage::Founded { id })] => id[0],
+                [FollowUp::SendDurably(PEER, StrongMessage::BootstrapConsent { id })] => id[0],
                 _ => panic!("{:?}", cx.follow_ups),
             }
         };

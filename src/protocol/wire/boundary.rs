@@ -69,7 +69,7 @@ pub enum Request<'a> {
     /// Cancels a `Leave`. The node rejoins under a new origin, because peers know the old one as having left.
     Stay,
     /// Starts a resync: fetches a peer's full copy, and joins it with this node's data.
-    Rebuild,
+    Resync,
     /// Switches the cluster's consistency mode. The reply comes when the switch has completed or failed.
     Switch(&'a SwitchOrder),
 }

@@ -2,9 +2,6 @@
 //!
 //! The protocol does not log. The server prints these events, the simulator stores them, and checkers and the lab read
 //! them. Per-write events are emitted only if the configuration enables them.
-//!
-//! The variants keep their released names. `Filling`, `Filled` and `GivenUp` are about deltas. `Rebuilding`,
-//! `Refilling` and `Rebuilt` are about fetching and joining a peer's full copy. A *claim* is a node's expiry watermark.
 //! "Only with `trace`" refers to `Config::trace`.
 
 use super::chunk::Progress;
@@ -46,7 +43,7 @@ pub enum Event {
         round: RoundId,
     },
     /// A delta has arrived completely, and the sender's vector was merged.
-    Filled {
+    DeltaReceived {
         /// The sender.
         peer: NodeId,
         /// The round.
@@ -56,9 +53,9 @@ pub enum Event {
     },
     /// Another chunk of a multi-chunk delta has arrived. If several such deltas are arriving, this is the progress of
     /// the largest.
-    Filling(Progress),
+    DeltaProgress(Progress),
     /// A delta was abandoned before its last chunk. A later round transfers the rest.
-    GivenUp {
+    DeltaAbandoned {
         /// The peer at the other end.
         peer: NodeId,
         /// The round.
@@ -91,7 +88,7 @@ pub enum Event {
         count: usize,
     },
     /// This node wrote its expiry watermark: the time up to which it treats TTLs as expired.
-    Claimed {
+    WatermarkWritten {
         /// The dot of the watermark's cell.
         dot: Dot,
     },
@@ -107,14 +104,14 @@ pub enum Event {
     },
     /// This node has begun to fetch a peer's full copy, to join it with its own data. That may be part of a resync or
     /// not.
-    Rebuilding {
+    FullCopyRequested {
         /// Why the node needs the copy.
         why: Distrust,
     },
     /// A resync has stopped fetching the full copy from its current peer, and looks for another.
-    Refilling,
+    SourceAbandoned,
     /// This node has joined a peer's full copy with its own data.
-    Rebuilt {
+    Joined {
         /// How many cells of clients' keys this node has kept that the peer had not seen.
         kept: usize,
     },

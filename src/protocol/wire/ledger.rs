@@ -251,8 +251,7 @@ impl Call {
     /// Returns a call that only advances the log's time: it deletes an empty list of keys.
     pub(crate) fn time_only(wall: WallTime) -> Self {
         let operation = Operation::Keys(Keys::Delete(Vec::new())).encode();
-        // `dice` is the random seed, which this operation does not use.
-        Self::new(operation, Moment { wall, dice: 0 })
+        Self::new(operation, Moment { wall, seed: 0 })
     }
 }
 
@@ -333,7 +332,8 @@ pub(crate) enum Entry<'a> {
     ///
     /// `after` is the proposer's `Ledger::reconfigurations`, and the entry is ignored if the voter set has changed
     /// since. An entry may be decided long after it was proposed, and the same change may be proposed repeatedly.
-    Seats { changes: Vec<(Voter, Option<NodeId>)>, after: u64 },
+    #[serde(rename = "Seats")]
+    ChangeVoters { changes: Vec<(Voter, Option<NodeId>)>, after: u64 },
     /// Applies an orphan: a write of an earlier epoch that no other member had. It takes effect only if its writer had
     /// seen the key's current value. Only releases before 0.4.0 propose this entry.
     Adopt { stamp: Stamp, dot: Dot, cell: CellWrite },

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
-use super::strong_message::Knows;
+use super::strong_message::GroupInfo;
 use super::switch::Start;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::{Digest, DigestHash};
@@ -111,7 +111,7 @@ pub struct Handshake {
     pub lamport: Lamport,
     /// Whether the sender wants a full copy from the receiver, to join it with its own data. It sends the receiver no
     /// data meanwhile.
-    pub filling: bool,
+    pub wants_full_copy: bool,
     /// The rank of the sender's side, in case the two nodes meet after a partition.
     pub rank: Rank,
     /// The sender's own roster entry.
@@ -122,7 +122,7 @@ pub struct Handshake {
     /// the receiver has lost part of its journal, or was started from an old copy of its directory.
     pub yours: u64,
     /// What the sender knows about the voters and the consistency mode, and its time.
-    pub knows: Option<Box<Knows>>,
+    pub group_info: Option<Box<GroupInfo>>,
     /// Whether the sender executes clients' writes locally, which means that the cluster is running in eventual mode.
     pub direct: bool,
     /// The mode in which a new cluster should start, as far as the sender knows.
@@ -135,7 +135,8 @@ impl Handshake {
     /// Whether the sender is willing to send its writes to the receiver. It is not while it waits for a full copy, or
     /// has late writes.
     pub(crate) fn shares_writes(&self) -> bool {
-        !self.filling && self.knows.as_ref().is_none_or(|group_info| !group_info.has_late_writes)
+        !self.wants_full_copy
+            && self.group_info.as_ref().is_none_or(|group_info| !group_info.has_late_writes)
     }
 
     /// Returns the receiver's clearance at the sender, if it refers to the receiver's current `origin`.

@@ -186,7 +186,8 @@ pub enum Message {
     /// A handshake: the sender's identity, its version vector and whether it admits the receiver; see `roster`. Sent
     /// when a link comes up, when that state changes, and on request. If it is lost, either side requests it again with
     /// its next round.
-    Greet(Box<Handshake>),
+    #[serde(rename = "Greet")]
+    Handshake(Box<Handshake>),
     /// Reports the dots that the sender holds durably, for tombstone collection; see `stability`. If it is lost, the
     /// node that needs it requests it again.
     Report {
@@ -230,7 +231,7 @@ impl Message {
                     });
                     writes_bytes(&chunk.writes) + captured_bytes + digest_bytes(digest)
                 }
-                Self::Greet(handshake) => {
+                Self::Handshake(handshake) => {
                     HANDSHAKE_BYTES
                         + handshake.digest.0.wire_bytes()
                         + handshake.entry.as_ref().map_or(0, Write::bytes)
@@ -264,7 +265,7 @@ impl Message {
             Self::Members { .. } => "members",
             Self::Publish { .. } => "publish",
             Self::Answer { .. } => "answer",
-            Self::Greet(_) => "greet",
+            Self::Handshake(_) => "greet",
             Self::Report { .. } => "report",
             Self::Strong(_) => "strong",
         }

@@ -4,10 +4,7 @@
 //! the highest number that they have seen from it. If that exceeds the voter's own after a restart, the voter knows
 //! that it has lost records.
 //!
-//! Variants are encoded by name, so they keep the names under which they were released. In those names:
-//! - To *found* a group is to bootstrap it, and its *charter* is its initial configuration.
-//! - A *seat* is a membership in the voter set.
-//! - To *succeed* a group is to replace it after its only voter has lost its records.
+//! To *succeed* a group is to replace it after its only voter has lost its records.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -87,20 +84,23 @@ pub enum StrongMessage {
         mark: u64,
     },
     /// Proposes to bootstrap a group, and requests the receiver's consent. Resent if lost.
-    Found {
+    #[serde(rename = "Found")]
+    Bootstrap {
         /// The group's initial configuration.
-        charter: InitialConfig,
+        initial_config: InitialConfig,
     },
-    /// Answers `Found` by naming the group that the sender has consented to. If the sender had already consented to a
+    /// Answers `Bootstrap` by naming the group that the sender has consented to. If the sender had already consented to a
     /// different group, it names that one, and also sends this message to the member that proposed it. If the answer is
-    /// lost, `Found` is resent.
-    Founded {
+    /// lost, `Bootstrap` is resent.
+    #[serde(rename = "Founded")]
+    BootstrapConsent {
         /// The group's id.
         id: [u8; 16],
     },
-    /// Cancels a `Found`, because members have consented to another group or not all have answered in time. If it is
-    /// lost, it is sent again in reply to the next `Founded`.
-    Unfound {
+    /// Cancels a `Bootstrap`, because members have consented to another group or not all have answered in time. If it is
+    /// lost, it is sent again in reply to the next `BootstrapConsent`.
+    #[serde(rename = "Unfound")]
+    CancelBootstrap {
         /// The cancelled group's id.
         id: [u8; 16],
     },
@@ -149,12 +149,13 @@ pub enum StrongMessage {
         /// The fingerprint of clients' cells.
         fingerprint: Fingerprint,
     },
-    /// Short for "catch up": requests a state transfer, for a voter that cannot catch up from the log. Resent if lost.
-    Catch {
+    /// Requests a state transfer, for a voter that cannot catch up from the log. Resent if lost.
+    #[serde(rename = "Catch")]
+    RequestState {
         /// The sender's version vector.
         held: Digest,
     },
-    /// Answers `Catch` with a state transfer.
+    /// Answers `RequestState` with a state transfer.
     Install(Box<Install>),
     /// Forwards clients' operations to a voter. If it is lost, reads and writes with a ticket can be sent again. The
     /// outcome of any other write is unknown.
@@ -188,7 +189,8 @@ pub enum StrongMessage {
         outcome: Switched,
     },
     /// Asks to add the sender to the voter set under a new voter id. Resent if lost.
-    Seat {
+    #[serde(rename = "Seat")]
+    AddVoter {
         /// The new voter id.
         voter: Voter,
     },
@@ -212,9 +214,9 @@ impl StrongMessage {
             Self::Fence { members, .. } | Self::Succeed(Proposal { members, .. }) => {
                 ID_BYTES * members.len() + FENCE_OVERHEAD_BYTES
             }
-            Self::Fenced { held, .. } | Self::Catch { held } | Self::Consent { held, .. } => {
-                held.0.wire_bytes()
-            }
+            Self::Fenced { held, .. }
+            | Self::RequestState { held }
+            | Self::Consent { held, .. } => held.0.wire_bytes(),
             Self::Drain { base, .. } => base.0.wire_bytes(),
             Self::Install(install) => install.bytes(),
             Self::Forward { calls, .. } => {
@@ -225,16 +227,16 @@ impl StrongMessage {
             }
             Self::Offer { orphans } => orphans.iter().map(Orphan::bytes).sum(),
             Self::Decided { orphans } => ID_BYTES * orphans.len(),
-            Self::Found { .. }
-            | Self::Founded { .. }
+            Self::Bootstrap { .. }
+            | Self::BootstrapConsent { .. }
             | Self::Applied { .. }
             | Self::Ask { .. }
             | Self::Mark { .. }
-            | Self::Unfound { .. }
+            | Self::CancelBootstrap { .. }
             | Self::Drained { .. }
             | Self::Switch { .. }
             | Self::Switched { .. }
-            | Self::Seat { .. } => SMALL_MESSAGE_BYTES,
+            | Self::AddVoter { .. } => SMALL_MESSAGE_BYTES,
         }
     }
 }
@@ -273,7 +275,7 @@ pub enum StrongEvent {
         peer: NodeId,
     },
     /// The group that this member consented to has been bootstrapped.
-    Founded,
+    Bootstrapped,
     /// This member makes no local writes until the epoch begins or the switch is aborted.
     Fenced {
         /// The upcoming epoch.
@@ -302,10 +304,10 @@ pub enum StrongEvent {
     Forgot,
     /// This member has given up its voter id, for example because it was removed from the voter set or its group has
     /// ended.
-    Unseated,
+    VoteGivenUp,
     /// This member was the only voter, has lost its records, and cannot propose a successor group until it has heard
     /// from `nodes`.
-    Bereft {
+    RecoveryAwaits {
         /// The members that are unreachable, or have not yet reported their version vectors.
         nodes: Vec<NodeId>,
     },
@@ -315,13 +317,13 @@ pub enum StrongEvent {
         epoch: Epoch,
     },
     /// The voter set has changed.
-    Seated {
+    VotersChanged {
         /// The nodes that vote from now on.
         nodes: Vec<NodeId>,
     },
     /// A peer belongs to another group, and neither group can adopt the other: one of them would have to discard a
     /// strong epoch, or return to an earlier epoch.
-    Strangers {
+    SeparateCluster {
         /// A member of the other group.
         peer: NodeId,
         /// The voters of this member's group.
@@ -350,7 +352,7 @@ pub enum StrongEvent {
 
 /// The strong-mode part of a handshake: the sender's view of its group, the mode and its generation.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Knows {
+pub struct GroupInfo {
     /// The group that the sender has consented to.
     pub(crate) initial_config: Option<InitialConfig>,
     /// The group's ledger, if its log has begun.

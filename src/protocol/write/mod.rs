@@ -195,7 +195,7 @@ impl WritePath<'_> {
         if let Some((stamp, dot)) = self.write_internal(now, [cell], output) {
             // Peers purge keys by this promise, so it is synced like a client's write. That happens only every few seconds.
             output.append.awaited |= self.state.has_journal();
-            output.events.push(Event::Claimed { dot });
+            output.events.push(Event::WatermarkWritten { dot });
             self.expiry.record_published(self.state, now, watermark, stamp);
         }
     }

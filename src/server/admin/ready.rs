@@ -23,7 +23,7 @@ use crate::net::{stalled_for, tick};
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::readiness::{self, Readiness};
 use crate::protocol::command::operation::{Keys, Mode, Operation};
-use crate::protocol::lifecycle::rebuild::LONELY_MAX;
+use crate::protocol::lifecycle::resync::LONELY_MAX;
 use crate::protocol::lifecycle::startup::Referral;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::server::placement::Router as _;

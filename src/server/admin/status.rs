@@ -440,7 +440,7 @@ fn add_data(total: &mut Status, shard: &Shard, now: Time, wall: WallTime) {
     total.cell_bytes += store.bytes();
     total.lamport = total.lamport.max(shard.lamport().0);
     total.origins += shard.vector().len();
-    total.filling |= shard.is_filling();
+    total.filling |= shard.is_resyncing();
     if total.fill.is_none() {
         total.fill = shard.progress().map(|progress| SyncStatus::of(shard, &progress, now));
     }
@@ -454,8 +454,7 @@ fn add_data(total: &mut Status, shard: &Shard, now: Time, wall: WallTime) {
     for node in shard.peers() {
         let id = node.to_string();
         let Some(peer) = total.peers.iter_mut().find(|peer| peer.node == id) else { continue };
-        // `fills_itself`: the peer has reported that it waits for a full copy.
-        peer.filling |= shard.fills_itself(node);
+        peer.filling |= shard.peer_wants_full_copy(node);
         if let Some((writes, digest_at)) = shard.lag(node) {
             *peer.behind_writes.get_or_insert(0) += writes;
             let age = now.since(digest_at).as_secs_f64();

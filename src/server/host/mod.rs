@@ -250,7 +250,7 @@ pub(crate) fn wall() -> WallTime {
     WallTime(u64::try_from(since_unix_epoch.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Returns the current time and a random seed (`dice`), for a task.
+/// Returns the current time and a random seed, for a task.
 pub(crate) fn moment() -> Moment {
-    Moment { wall: wall(), dice: fastrand::u64(..) }
+    Moment { wall: wall(), seed: fastrand::u64(..) }
 }

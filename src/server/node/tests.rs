@@ -48,8 +48,7 @@ pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
     let request = prepare(&node);
     let result = std::thread::scope(|scope| {
         let mut guard = node.enter();
-        // `Rebuild` starts a resync.
-        let mut resync = || assert_eq!(guard.request(Request::Rebuild), Reply::Begun);
+        let mut resync = || assert_eq!(guard.request(Request::Resync), Reply::Begun);
         if !is_request_first {
             resync();
         }

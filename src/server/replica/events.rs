@@ -1,9 +1,5 @@
 //! Logs a shard's events and passes them to the node's configured observer. Also reports the changed keys to the node's
 //! listeners and watches.
-//!
-//! Some variants of `Event` have older names than the glossary's terms. `Rebuilding`, `Refilling` and `Rebuilt` are the
-//! start of a resync, its change to another peer, and the join that ends it. `Filling` and `Filled` are the progress
-//! and the end of an incoming delta. For the others, the log line says what happened.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -59,9 +55,9 @@ impl Replica {
             match event {
                 Event::Changed { key, change } => changes.push((key, change)),
                 // The watches check their replicas when woken, and so notice the resync.
-                Event::Rebuilding { .. } => self.host.change_queues.wake(),
+                Event::FullCopyRequested { .. } => self.host.change_queues.wake(),
                 // A join removes cells without events, so the watches have missed changes.
-                Event::Rebuilt { .. } => self.host.change_queues.report_gap(self.id),
+                Event::Joined { .. } => self.host.change_queues.report_gap(self.id),
                 _ => {}
             }
         }
@@ -130,14 +126,14 @@ impl EventLog {
                 Version::of(shard, conflict.loser),
                 Version::of(shard, conflict.winner)
             ),
-            Event::Filling(progress) => {
+            Event::DeltaProgress(progress) => {
                 if let Some(line) =
                     self.sync_log.line_for_chunk(now, progress, || name(&progress.from))
                 {
                     replica_log!(self, Info, "{line}");
                 }
             }
-            Event::Filled { peer, writes, .. } if self.sync_log.finish() => {
+            Event::DeltaReceived { peer, writes, .. } if self.sync_log.finish() => {
                 replica_log!(
                     self,
                     Info,
@@ -145,7 +141,7 @@ impl EventLog {
                     peer = name(peer)
                 );
             }
-            Event::Filled { peer, writes, .. } => {
+            Event::DeltaReceived { peer, writes, .. } => {
                 replica_log!(
                     self,
                     Debug,
@@ -153,7 +149,7 @@ impl EventLog {
                     peer = name(peer)
                 );
             }
-            Event::GivenUp { peer, .. } => {
+            Event::DeltaAbandoned { peer, .. } => {
                 replica_log!(self, Debug, "a delta with {peer} was given up", peer = name(peer))
             }
             Event::Damage { peer, hash } => replica_log!(
@@ -192,7 +188,7 @@ impl EventLog {
                 replica_log!(self, Debug, "{count} tombstones were collected")
             }
             // This node wrote its expiry watermark.
-            Event::Claimed { dot } => {
+            Event::WatermarkWritten { dot } => {
                 replica_log!(self, Trace, "{dot} says by when deadlines have passed")
             }
             Event::Expired { count } => {
@@ -201,13 +197,13 @@ impl EventLog {
             Event::Renewed { origin } => {
                 replica_log!(self, Info, "continuing with the new writer id {origin}")
             }
-            Event::Rebuilding { why } => {
+            Event::FullCopyRequested { why } => {
                 let level = if *why == Distrust::Behind { Level::Info } else { Level::Warn };
                 self.log(level, format_args!("starting a resync: {why}"));
             }
-            Event::Refilling => replica_log!(self, Info, "resyncing from another peer"),
-            Event::Rebuilt { kept: 0 } => replica_log!(self, Info, "resync complete"),
-            Event::Rebuilt { kept } => {
+            Event::SourceAbandoned => replica_log!(self, Info, "resyncing from another peer"),
+            Event::Joined { kept: 0 } => replica_log!(self, Info, "resync complete"),
+            Event::Joined { kept } => {
                 replica_log!(
                     self,
                     Info,
@@ -240,7 +236,7 @@ impl EventLog {
             ),
             // The node's diagnosis already reports this.
             StrongEvent::Awaits { .. } => {}
-            StrongEvent::Founded => {
+            StrongEvent::Bootstrapped => {
                 replica_log!(self, Info, "accepted the initial voter configuration")
             }
             StrongEvent::Fenced { epoch } => {
@@ -264,8 +260,8 @@ impl EventLog {
                 "this node has lost consensus state that its peers have seen, so it stops using \
                  its voter id; it may vote again under a new one"
             ),
-            StrongEvent::Unseated => replica_log!(self, Info, "this node is no longer a voter"),
-            StrongEvent::Bereft { nodes } => replica_log!(
+            StrongEvent::VoteGivenUp => replica_log!(self, Info, "this node is no longer a voter"),
+            StrongEvent::RecoveryAwaits { nodes } => replica_log!(
                 self,
                 Warn,
                 "the only voter cannot continue its log: waiting for {nodes} to report their \
@@ -278,10 +274,10 @@ impl EventLog {
                 "voting again in epoch {}, with a new log that starts from the members' data",
                 epoch.0
             ),
-            StrongEvent::Seated { nodes } => {
+            StrongEvent::VotersChanged { nodes } => {
                 replica_log!(self, Info, "the voters are {nodes}", nodes = names(nodes))
             }
-            StrongEvent::Strangers { peer, ours, theirs } => replica_log!(
+            StrongEvent::SeparateCluster { peer, ours, theirs } => replica_log!(
                 self,
                 Error,
                 "this cluster (voters {ours}) has met the cluster of {peer} (voters \

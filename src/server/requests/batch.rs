@@ -448,8 +448,8 @@ fn path_of(local: BatchReplica<'_>, client: Client, task: &Task<'_>) -> Path {
     order::path(Access::of(task), client.accepts_stale, local.replica.execution_target())
 }
 
-/// Returns a task's time and random seed (`dice`).
+/// Returns a task's time and random seed.
 #[inline]
 fn moment_at(wall: WallTime) -> Moment {
-    Moment { wall, dice: fastrand::u64(..) }
+    Moment { wall, seed: fastrand::u64(..) }
 }

@@ -143,7 +143,7 @@ impl Feed {
             }
             let guard = replica.lock();
             let diagnosis = Diagnoser::new(guard.shard(), None, host.now()).conclude(None);
-            let is_resyncing = guard.shard().is_filling();
+            let is_resyncing = guard.shard().is_resyncing();
             let resync = is_resyncing.then(|| "a replica is resyncing".to_owned());
             (diagnosis.service >= stall_threshold).then(|| diagnosis.to_string()).or(resync)
         });
@@ -222,10 +222,10 @@ impl Feed {
         let guard = replica.lock();
         let (store, began_at) = (guard.shard().store(), Instant::now());
         let kind = store.reader().kind(&self.queue.query.database.stored_key(name), wall);
-        // These reads use no randomness, so the seed (`dice`) does not matter.
+        // These reads use no randomness, so the seed does not matter.
         let read = |kind| {
             self.task_for(listing::read_whole(kind, name))
-                .read_store(store, Moment { wall, dice: 0 })
+                .read_store(store, Moment { wall, seed: 0 })
         };
         let value = kind.map(|kind| (kind, read(kind).answer));
         let event = Event::Value(ByteBuf::from(name), value);

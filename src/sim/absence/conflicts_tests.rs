@@ -219,7 +219,7 @@ fn run(seed: u64) -> (usize, usize) {
         }
     }
     lan.rejoin_and_check();
-    assert_eq!(lan.result().fault.map(|it| it.what), None);
+    assert_eq!(lan.result().violation.map(|it| it.what), None);
     let (mut lost_count, mut late_count) = (0, 0);
     for (key, history) in lan.conflict_observer.keys.iter().filter(|(_, it)| !it.has_collected) {
         let is_overwritten = |id| history.cells.values().any(|it| it.overwritten.contains(id));

@@ -252,10 +252,11 @@ impl CheckedLan {
         wall_at(self.world.now())
     }
 
-    /// Returns the result of the run so far. Its `fault` is the first failed check.
+    /// Returns the result of the run so far. Its `violation` is the first failed check.
     pub(super) fn result(&self) -> Verdict {
-        let (fault, lasted) = (self.oracle.fault.clone(), self.world.now().since(Time::START));
-        Verdict { fault, lasted, tally: *self.world.tally(), ..self.verdict.clone() }
+        let (violation, lasted) =
+            (self.oracle.violation.clone(), self.world.now().since(Time::START));
+        Verdict { violation, lasted, tally: *self.world.tally(), ..self.verdict.clone() }
     }
 
     pub(super) fn coverage(&self) -> Coverage {
@@ -273,7 +274,7 @@ impl CheckedLan {
     /// Runs the world for `time`, or until `is_done`.
     fn advance_until(&mut self, time: Duration, is_done: impl Fn(&Self) -> bool) {
         let end = self.world.now() + time;
-        while self.oracle.fault.is_none()
+        while self.oracle.violation.is_none()
             && !self.is_split
             && !is_done(self)
             && let Some(event) = self.world.next(end)
@@ -326,16 +327,16 @@ impl CheckedLan {
                     losses.conflicted_keys.insert(records::text(&conflict.key));
                 }
                 // A resync has started.
-                Event::Rebuilding { why } => {
+                Event::FullCopyRequested { why } => {
                     oracle.add_to_trace(world, None, format!("node {node} begins a join: {why:?}"));
                     oracle.observe_forgetting_and_orphans(world);
                 }
                 // The node has met a member of another strong cluster.
-                Event::Strong(event) if matches!(**event, StrongEvent::Strangers { .. }) => {
+                Event::Strong(event) if matches!(**event, StrongEvent::SeparateCluster { .. }) => {
                     self.is_split = true;
                 }
                 // The node has joined a peer's full copy with its own data.
-                Event::Rebuilt { .. } => oracle.observe_forgetting_and_orphans(world),
+                Event::Joined { .. } => oracle.observe_forgetting_and_orphans(world),
                 // The node has collected tombstones or purged expired keys, perhaps some that an absent member still
                 // needs.
                 Event::Collected { .. } | Event::Expired { .. }
@@ -597,7 +598,7 @@ impl CheckedLan {
         let mut converged_polls = 0;
         for _ in 0..CONVERGENCE_POLLS_MAX {
             self.advance(SECOND / 2);
-            if self.oracle.fault.is_some() || self.is_split {
+            if self.oracle.violation.is_some() || self.is_split {
                 return;
             }
             converged_polls =
@@ -615,7 +616,7 @@ impl CheckedLan {
     /// diagnosis must name the other side, and the split must end when one side restarts empty. The oracle models only
     /// one cluster, so it sees none of this.
     pub(super) fn check_and_end_split(&mut self) {
-        if !self.is_split || self.oracle.fault.is_some() {
+        if !self.is_split || self.oracle.violation.is_some() {
             return;
         }
         self.trace("two separate clusters have met");

@@ -95,7 +95,7 @@ fn assert_reports_conflicts(layout: Option<Layout>) {
             mode,
             node_with_higher_stamps,
         );
-        assert_eq!(lan.oracle.fault.map(|it| it.what), None);
+        assert_eq!(lan.oracle.violation.map(|it| it.what), None);
         let expected = CONFLICTS.iter().map(|(key, ..)| key.to_string()).collect();
         assert_eq!(
             lan.losses.conflicted_keys, expected,
@@ -125,8 +125,8 @@ fn the_checker_fails_if_a_loss_has_no_reported_conflict() {
         [("queue", "lacks o"), ("session", "has the expired admin=1"), ("types", "lacks f=v")]
     {
         lan.losses.conflicted_keys = reported.iter().filter(|it| *it != key).cloned().collect();
-        let (found, fault) = lan.losses.check(&lan.world).unwrap_err();
-        assert!(found == key && fault.contains(what), "{found}: {fault}");
+        let (found, violation) = lan.losses.check(&lan.world).unwrap_err();
+        assert!(found == key && violation.contains(what), "{found}: {violation}");
     }
 }
 
@@ -158,7 +158,7 @@ fn nodes_that_recreate_the_same_expired_key_report_no_conflict() {
     lan.send_each(0, "key", &["HSET o 1"]);
     lan.send_each(LAPTOP, "key", &["HSET l 1"]);
     lan.rejoin_and_check();
-    assert_eq!((lan.result().conflicts, lan.result().fault.map(|it| it.what)), (0, None));
+    assert_eq!((lan.result().conflicts, lan.result().violation.map(|it| it.what)), (0, None));
 }
 
 /// The returning laptop receives the cells grouped by origin, and so not in the order in which they were written. That
@@ -187,5 +187,5 @@ fn causally_ordered_writes_are_no_conflict() {
         lan.rejoin_and_check();
         lan.advance(LONG_WAIT / 2);
     }
-    assert_eq!((lan.result().conflicts, lan.result().fault.map(|it| it.what)), (0, None));
+    assert_eq!((lan.result().conflicts, lan.result().violation.map(|it| it.what)), (0, None));
 }

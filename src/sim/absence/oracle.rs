@@ -1,5 +1,5 @@
 //! Builds the `KeyHistory` of each key by observing a simulated cluster, and reports mismatches with the model of the
-//! merge rules. A mismatch is stored as a `Fault`, which means a failed check.
+//! merge rules. A mismatch is stored as a `Violation`.
 //!
 //! A `Call` is the part of a request that names one key. A replica's `View` of a key is the set of writes to it that
 //! the replica has seen, according to its version vector and its latest fold. A *step* is one input that one simulated
@@ -33,7 +33,7 @@ use crate::protocol::shard::Shard;
 use crate::protocol::store::Cursor;
 use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::record::{self, Record};
-use crate::sim::check::Fault;
+use crate::sim::check::Violation;
 use crate::sim::plan::{id_of, wall_at};
 use crate::sim::records;
 use crate::sim::requests::{ClientReply, Command};
@@ -75,7 +75,7 @@ pub(super) struct Oracle {
     /// The run's trace: the time, the key if the line concerns only one, and the text.
     pub(super) trace: Vec<(Time, Option<String>, String)>,
     /// The first failed check.
-    pub(super) fault: Option<Fault>,
+    pub(super) violation: Option<Violation>,
 }
 
 /// A call that was sent and may still run.
@@ -136,7 +136,7 @@ impl JournaledWrite {
 
 impl Oracle {
     pub(super) fn add_to_trace(&mut self, world: &World, key: Option<&str>, what: String) {
-        if self.fault.is_none() {
+        if self.violation.is_none() {
             self.trace.push((world.now(), key.map(str::to_owned), what));
         }
     }
@@ -154,22 +154,27 @@ impl Oracle {
             }
         }
         let what = format!("{}: {what}{lines}", key.unwrap_or("the cluster"));
-        self.fault.get_or_insert(Fault { at: world.now(), node: None, checker: "model", what });
+        self.violation.get_or_insert(Violation {
+            at: world.now(),
+            node: None,
+            checker: "model",
+            what,
+        });
     }
 
     /// Like `fail`, for a silent loss.
     pub(super) fn fail_with_loss(&mut self, world: &World, key: &str, what: &str) {
-        if self.fault.is_none() {
+        if self.violation.is_none() {
             self.fail(world, Some(key), what);
-            self.fault.iter_mut().for_each(|fault| fault.checker = "losses");
+            self.violation.iter_mut().for_each(|violation| violation.checker = "losses");
         }
     }
 
     /// Like `fail`, for a lack of progress. Adds the state of each replica.
     pub(super) fn fail_with_stall(&mut self, world: &World, key: Option<&str>, what: &str) {
-        if self.fault.is_none() {
+        if self.violation.is_none() {
             self.fail(world, key, &format!("{what}{}", world.describe_replicas()));
-            self.fault.iter_mut().for_each(|fault| fault.checker = "progress");
+            self.violation.iter_mut().for_each(|violation| violation.checker = "progress");
         }
     }
 
@@ -621,8 +626,7 @@ pub(super) fn read_contents(shard: &Shard, key: &str, wall: WallTime) -> Content
     Contents::read(&records::text(name), |line| {
         let prepared = Command::new(line.split(' ')).in_database(database).prepare_unwrapped();
         let task = prepared.task(wall).expect("the reads are valid");
-        // `dice` is the seed of random commands, which these reads are not.
-        reply_text(&task.read_store(shard.store(), Moment { wall, dice: 0 }).answer)
+        reply_text(&task.read_store(shard.store(), Moment { wall, seed: 0 }).answer)
     })
 }
 

@@ -13,9 +13,9 @@ fn random_histories_match_the_model() {
     for seed in 1..41 {
         let (result, coverage) = run(Scenario::Merges, seed, None, None);
         total += coverage;
-        if let Some(fault) = &result.fault {
+        if let Some(violation) = &result.violation {
             eprintln!(
-                "seed {seed}, {} switches: {fault}\nreplay: {}\n",
+                "seed {seed}, {} switches: {violation}\nreplay: {}\n",
                 result.switches,
                 result.replay()
             );
@@ -42,7 +42,7 @@ fn random_histories_match_the_model() {
 fn random_histories_lose_nothing_silently() {
     for seed in 1..13 {
         let (result, coverage) = run(Scenario::Losses, seed, None, None);
-        assert_eq!(result.fault.as_ref().map(|it| &it.what), None, "{}", result.replay());
+        assert_eq!(result.violation.as_ref().map(|it| &it.what), None, "{}", result.replay());
         assert!(coverage.keys_lossless > 0, "seed {seed}: {coverage}");
     }
 }
@@ -57,7 +57,7 @@ fn random_histories_report_a_split_cluster() {
     for seed in [6_001_024, 7_002_100] {
         let mut story = Story::default();
         let (result, _) = run(Scenario::Losses, seed, None, Some(&mut story));
-        assert_eq!(result.fault.as_ref().map(|it| &it.what), None, "{}", result.replay());
+        assert_eq!(result.violation.as_ref().map(|it| &it.what), None, "{}", result.replay());
         splits += usize::from(story.text().contains("two separate clusters have met"));
     }
     assert!(splits > 0, "these seeds no longer split: choose others");

@@ -236,7 +236,7 @@ fn one_writer_at_a_time(seed: u64) -> (u64, BTreeMap<String, Vec<String>>) {
         }
     }
     lan.rejoin_and_check();
-    assert_eq!(lan.result().fault.map(|it| it.what), None);
+    assert_eq!(lan.result().violation.map(|it| it.what), None);
     (lan.result().conflicts, lan.conflict_records_by_key())
 }
 

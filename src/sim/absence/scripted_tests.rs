@@ -53,8 +53,8 @@ impl CheckedLan {
         if !condition {
             self.oracle.fail(&self.world, key, what);
         }
-        if let Some(fault) = &self.oracle.fault {
-            panic!("{fault}");
+        if let Some(violation) = &self.oracle.violation {
+            panic!("{violation}");
         }
     }
 

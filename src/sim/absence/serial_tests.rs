@@ -144,7 +144,7 @@ impl Run {
             run.lan.advance(if run.rng.bool() { LONG_WAIT } else { PURGE_WAIT });
         }
         run.meet();
-        run.faults.extend(run.lan.result().fault.map(|it| ("cluster", it.what)));
+        run.faults.extend(run.lan.result().violation.map(|it| ("cluster", it.what)));
         for index in 0..PATTERNS.len() {
             match run.exceptions_of(index) {
                 Ok(exceptions) => {

@@ -156,7 +156,7 @@ fn run(seed: u64) -> (usize, Vec<String>) {
     let reads_before_healing = Vec::from_iter(keys.iter().map(|(key, _)| read_each_side(key)));
     lan.restart(rng.usize(..SERVERS + 2));
     lan.rejoin_and_check();
-    assert_eq!(lan.result().fault.map(|it| it.what), None, "seed {seed}");
+    assert_eq!(lan.result().violation.map(|it| it.what), None, "seed {seed}");
 
     let (mut lost_count, mut mismatches) = (0, Vec::new());
     for ((key, writes), before) in keys.iter().zip(reads_before_healing) {

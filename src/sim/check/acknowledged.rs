@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Fault;
+use super::Violation;
 use super::oracle::{Oracle, OracleWrite};
 use crate::protocol::model::stamp::Stamp;
 use crate::sim::world::World;
@@ -66,7 +66,7 @@ impl DurabilityChecker {
     }
 
     /// Checks that every running node shows at least the minimum stamp of each key.
-    pub(super) fn check(&self, world: &World, oracle: &Oracle) -> Result<(), Fault> {
+    pub(super) fn check(&self, world: &World, oracle: &Oracle) -> Result<(), Violation> {
         for (node, shard) in world.shards() {
             let reader = shard.reader();
             for (key, stamp_min) in &self.stamps_min {
@@ -76,7 +76,7 @@ impl DurabilityChecker {
                 {
                     let key = oracle.key(*key);
                     let text = format!("{stamp_min} of {key} was acknowledged; it shows {shown:?}");
-                    return Err(Fault::at_node(node, "acknowledged", text));
+                    return Err(Violation::at_node(node, "acknowledged", text));
                 }
             }
         }

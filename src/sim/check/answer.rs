@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Fault;
+use super::Violation;
 use super::oracle::Oracle;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::wire::boundary::Reply;
@@ -48,14 +48,14 @@ impl ConfirmationChecker {
         world: &World,
         node: usize,
         oracle: &Oracle,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), Violation> {
         for (token, reply) in &world.output().reply {
             let Reply::Answer { covers: is_confirmed, .. } = reply else { continue };
             let Some(ConfirmationQuery { peer, incarnation, resyncs: resyncs_before, dot }) =
                 self.pending.remove(token)
             else {
                 let text = "got an answer to a question that nobody asked".to_owned();
-                return Err(Fault::at_node(node, "answer", text));
+                return Err(Violation::at_node(node, "answer", text));
             };
             let peer_kept_data = world.incarnation(peer) == incarnation
                 && resync_count(world, peer) == resyncs_before;
@@ -69,7 +69,7 @@ impl ConfirmationChecker {
                 {
                     let text =
                         format!("was told that n{} holds {dot}, which it does not", peer + 1);
-                    return Err(Fault::at_node(node, "answer", text));
+                    return Err(Violation::at_node(node, "answer", text));
                 }
             }
         }

@@ -9,7 +9,7 @@
 //! The check runs after each step of the simulation, on the writes that the step delivered. That suffices, because a
 //! key's stamp can only increase afterwards.
 
-use super::Fault;
+use super::Violation;
 use super::oracle::Oracle;
 use crate::sim::world::World;
 
@@ -19,7 +19,7 @@ pub(super) fn check(
     node: usize,
     oracle: &Oracle,
     writes: &[usize],
-) -> Result<(), Fault> {
+) -> Result<(), Violation> {
     let Some(shard) = world.shard(node) else { return Ok(()) };
     let reader = shard.reader();
     for write in writes.iter().map(|number| oracle.write(*number)) {
@@ -43,7 +43,7 @@ pub(super) fn check(
                     "{} shows for {visible_key}, but {missing_key} has {shown:?}",
                     write.stamp
                 );
-                return Err(Fault::at_node(node, "batch", text));
+                return Err(Violation::at_node(node, "batch", text));
             }
         }
     }

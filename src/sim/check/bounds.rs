@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Fault;
+use super::Violation;
 use super::oracle::Oracle;
 use crate::protocol::model::cell::Key;
 use crate::protocol::shard::Shard;
@@ -20,12 +20,12 @@ use crate::sim::world::World;
 const DIFFERENCES_LISTED_MAX: usize = 8;
 
 /// Checks how many deltas a node is sending and receiving, after it has handled an input.
-pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<(), Fault> {
+pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<(), Violation> {
     let Some(shard) = world.shard(node) else { return Ok(()) };
     let (outgoing, incoming) = shard.exchanges();
     if outgoing > exchanges_max || incoming > exchanges_max {
         let text = format!("sends {outgoing} deltas and receives {incoming} at once");
-        return Err(Fault::at_node(node, "bounds", text));
+        return Err(Violation::at_node(node, "bounds", text));
     }
     Ok(())
 }
@@ -47,7 +47,7 @@ fn differing_cells(one: &Shard, other: &Shard, oracle: &Oracle) -> Vec<String> {
 
 /// Checks that a node has not reported a fingerprint mismatch, quarantined a peer or refused a message in the last
 /// step.
-pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Result<(), Fault> {
+pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Result<(), Violation> {
     let Some(shard) = world.shard(node) else { return Ok(()) };
     for event in &world.output().events {
         match event {
@@ -68,15 +68,15 @@ pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Resul
                 let peer = other + 1;
                 let text =
                     format!("holds what n{peer} holds ({hash}), but other cells: {differences:?}");
-                return Err(Fault::at_node(node, "alarm", text));
+                return Err(Violation::at_node(node, "alarm", text));
             }
             Event::Quarantined { peer, why } => {
                 let text = format!("quarantines n{}: {why}", world.node(*peer) + 1);
-                return Err(Fault::at_node(node, "alarm", text));
+                return Err(Violation::at_node(node, "alarm", text));
             }
             // The node takes a peer for a member of another strong cluster.
-            Event::Strong(event) if matches!(**event, StrongEvent::Strangers { .. }) => {
-                return Err(Fault::at_node(
+            Event::Strong(event) if matches!(**event, StrongEvent::SeparateCluster { .. }) => {
+                return Err(Violation::at_node(
                     node,
                     "alarm",
                     format!("meets another cluster: {event:?}"),
@@ -87,7 +87,7 @@ pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Resul
     }
     let refused = shard.counters().messages_refused;
     if refused > 0 {
-        return Err(Fault::at_node(node, "alarm", format!("has refused {refused} messages")));
+        return Err(Violation::at_node(node, "alarm", format!("has refused {refused} messages")));
     }
     Ok(())
 }

@@ -7,7 +7,7 @@
 //! predicts the step's conflicts from explicit sets of the writes that each writer had seen. The node's events must
 //! match the prediction, with the exemptions that `check` lists.
 
-use super::Fault;
+use super::Violation;
 use super::oracle::Oracle;
 use crate::protocol::wire::event::{Conflict, Event};
 use crate::sim::plan::is_ending;
@@ -26,7 +26,7 @@ pub(super) fn check(
     node: usize,
     oracle: &Oracle,
     predicted: &[Conflict],
-) -> Result<(), Fault> {
+) -> Result<(), Violation> {
     let is_exempt = |conflict: &Conflict| {
         oracle.was_collected(&conflict.key)
             || is_ending(&conflict.key)
@@ -45,14 +45,14 @@ pub(super) fn check(
             }
             None => {
                 let text = format!("calls {loser} of {key} lost to {winner}, which knew of it");
-                return Err(Fault::at_node(node, "conflict", text));
+                return Err(Violation::at_node(node, "conflict", text));
             }
         }
     }
     match missing.first() {
         Some(Conflict { key, winner, loser }) => {
             let text = format!("does not say that {loser} of {key} is lost to {winner}");
-            Err(Fault::at_node(node, "conflict", text))
+            Err(Violation::at_node(node, "conflict", text))
         }
         None => Ok(()),
     }

@@ -2,7 +2,7 @@
 //!
 //! `Checks` inspects every step of a world (a `Happening`) twice. Before the step, it predicts the step's effects in a
 //! reference model, the `Oracle`. After the step, it compares the node with that model. A violation is reported as a
-//! `Fault`, under one of the names below. The oracle numbers all writes and keys, and the checkers refer to them by
+//! `Violation`, under one of the names below. The oracle numbers all writes and keys, and the checkers refer to them by
 //! these numbers.
 //!
 //! A node *shows* the version of a key that a read there returns. The table is a summary, and each module gives the
@@ -63,9 +63,9 @@ use vector::VectorChecker;
 /// A name for `Checks::muted` that mutes the checker `invented` for messages, but not for stores.
 const INVENTED_IN_MESSAGES: &str = "invented in messages";
 
-/// An invariant violation that a checker found. Despite the name, it is not an injected fault such as a crash.
+/// An invariant violation that a checker found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct Violation {
     /// The virtual time of the violation.
     pub at: Time,
     /// The affected node, if there is a single one.
@@ -135,7 +135,7 @@ enum Arrival {
     FullCopy,
 }
 
-impl Fault {
+impl Violation {
     /// Returns a violation at `node`. `Checks::unless_muted` fills in the time.
     fn at_node(node: usize, checker: &'static str, what: String) -> Self {
         Self { at: Time::START, node: Some(node), checker, what }
@@ -147,7 +147,7 @@ impl Fault {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} [{}] ", self.at, self.checker)?;
         if let Some(node) = self.node {
@@ -176,10 +176,10 @@ impl Checks {
     }
 
     /// Drops a violation if its checker is muted, and otherwise sets its time to now.
-    fn unless_muted(&self, world: &World, result: Result<(), Fault>) -> Result<(), Fault> {
+    fn unless_muted(&self, world: &World, result: Result<(), Violation>) -> Result<(), Violation> {
         match result {
-            Err(fault) if self.muted.contains(&fault.checker) => Ok(()),
-            Err(fault) => Err(Fault { at: world.now(), ..fault }),
+            Err(violation) if self.muted.contains(&violation.checker) => Ok(()),
+            Err(violation) => Err(Violation { at: world.now(), ..violation }),
             Ok(()) => Ok(()),
         }
     }
@@ -198,7 +198,7 @@ impl Checks {
     ///
     /// # Errors
     /// When a message carries a cell that no client wrote.
-    pub fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
+    pub fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Violation> {
         let result = self.predict(world, happening);
         self.unless_muted(world, result)
     }
@@ -207,7 +207,7 @@ impl Checks {
     ///
     /// # Errors
     /// The first invariant that is violated.
-    pub fn after(&mut self, world: &World) -> Result<(), Fault> {
+    pub fn after(&mut self, world: &World) -> Result<(), Violation> {
         if let Some(node) = self.expected.stopped_node {
             self.on_crash(world, node);
         }
@@ -230,7 +230,7 @@ impl Checks {
         self.durability.on_crash(world, &self.oracle);
     }
 
-    fn check_step(&mut self, world: &World) -> Result<(), Fault> {
+    fn check_step(&mut self, world: &World) -> Result<(), Violation> {
         let Some(node) = self.expected.node else { return Ok(()) };
         for (token, request) in std::mem::take(&mut self.expected.requests) {
             let result = self.check_reply(world, node, token, &request);
@@ -260,7 +260,7 @@ impl Checks {
     ///
     /// # Errors
     /// The first invariant that is violated.
-    pub fn finish(&self, world: &World) -> Result<(), Fault> {
+    pub fn finish(&self, world: &World) -> Result<(), Violation> {
         self.unless_muted(world, same::check(world, &self.oracle))?;
         let keys: Vec<usize> = self.oracle.keys().map(|(key_number, _)| key_number).collect();
         for (node, _) in world.shards() {
@@ -273,7 +273,7 @@ impl Checks {
     ///
     /// # Errors
     /// When nodes sent anything but the opening messages of rounds.
-    pub fn quiet(&self, world: &World) -> Result<(), Fault> {
+    pub fn quiet(&self, world: &World) -> Result<(), Violation> {
         self.unless_muted(world, same::check_quiet(world))
     }
 
@@ -292,11 +292,11 @@ impl Checks {
         for event in &world.output().events {
             match event {
                 // The node has written a roster entry or its expiry watermark.
-                Event::Enrolled { dot, .. } | Event::Claimed { dot } => {
+                Event::Enrolled { dot, .. } | Event::WatermarkWritten { dot } => {
                     self.oracle.exclude_dot(*dot)
                 }
                 // The node has joined a peer's full copy, which may change any key.
-                Event::Rebuilt { .. } => {
+                Event::Joined { .. } => {
                     self.oracle.on_join(node, shard);
                     self.visibility.forget(node);
                     self.vectors.forget(node);
@@ -316,7 +316,7 @@ impl Checks {
     }
 
     /// Fills `expected` for a step that is about to be performed, and delivers the writes of its message to the oracle.
-    fn predict(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
+    fn predict(&mut self, world: &World, happening: &Happening) -> Result<(), Violation> {
         self.expected = ExpectedStep::default();
         match happening {
             Happening::Requests { node, requests } => {
@@ -329,7 +329,7 @@ impl Checks {
                     shard.admits(world.id(*from), envelope.origin, &envelope.message)
                 });
                 // A handshake carries the sender's roster entry, which is a write.
-                if let Message::Greet(handshake) = &envelope.message {
+                if let Message::Handshake(handshake) = &envelope.message {
                     self.expect_writes(world, *to, handshake.entry.as_slice(), Arrival::Gossip)?;
                 }
                 if !is_admitted {
@@ -362,7 +362,7 @@ impl Checks {
             Happening::Act(Act::BringBack(node)) if world.shard(*node).is_none() => {
                 self.expected.stopped_node = Some(*node);
             }
-            Happening::Act(Act::Retire { node, .. } | Act::Rebuild(node)) => {
+            Happening::Act(Act::Retire { node, .. } | Act::Resync(node)) => {
                 self.expected.node = Some(*node);
             }
             Happening::Act(_) | Happening::Routed { .. } | Happening::Timer(_) => {}
@@ -377,7 +377,7 @@ impl Checks {
         node: usize,
         writes: &[Write],
         arrival: Arrival,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), Violation> {
         let Some(shard) = world.shard(node) else { return Ok(()) };
         for write in writes {
             // The oracle models neither internal keys nor keys that may have a TTL (`is_ending`).
@@ -444,7 +444,7 @@ impl Checks {
         node: usize,
         token: Token,
         request: &ClientRequest,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), Violation> {
         // `Ask` is the query behind `WAIT`: does the peer hold this node's writes?
         if let ClientRequest::Ask(peer) = request {
             self.confirmations.on_query(world, node, token, *peer);
@@ -469,7 +469,7 @@ impl Checks {
         if answer != Some(&Ok(expected)) || written.is_none() && !cells.is_empty() {
             let text =
                 format!("answered {request:?} by {outcome:?}, where {} keys change", cells.len());
-            return Err(Fault::at_node(node, "shown", text));
+            return Err(Violation::at_node(node, "shown", text));
         }
         let Some((stamp, dot)) = written else { return Ok(()) };
         self.expected.touched_keys.extend(cells.iter().map(|(key_number, _)| *key_number));

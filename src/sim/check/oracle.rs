@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use super::Fault;
+use super::Violation;
 use crate::protocol::model::cell::{Content, Key, Write};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::shard::Shard;
@@ -364,14 +364,18 @@ impl Oracle {
         stamp: Stamp,
         last_dot: Dot,
         cells: Vec<(usize, Content)>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), Violation> {
         let number = self.writes.len();
         let first_seq = (last_dot.seq + 1).saturating_sub(cells.len() as u64);
         let mut write = OracleWrite { stamp, cells: Vec::new() };
         for (index, (key_number, content)) in cells.into_iter().enumerate() {
             let dot = Dot { origin: last_dot.origin, seq: first_seq + index as u64 };
             if dot.seq == 0 || self.by_dot.insert(dot, (number, index)).is_some() {
-                return Err(Fault::at_node(node, "dots", format!("{dot} was given to two cells")));
+                return Err(Violation::at_node(
+                    node,
+                    "dots",
+                    format!("{dot} was given to two cells"),
+                ));
             }
             let position = self.write_counts[key_number];
             self.write_counts[key_number] += 1;
@@ -383,7 +387,11 @@ impl Oracle {
             write.cells.push(OracleCell { dot, key_number, position, content, causal_past });
         }
         if self.by_stamp.insert(stamp, number).is_some() {
-            return Err(Fault::at_node(node, "dots", format!("{stamp} was given to two writes")));
+            return Err(Violation::at_node(
+                node,
+                "dots",
+                format!("{stamp} was given to two writes"),
+            ));
         }
         let keys: Vec<_> = write.cells.iter().map(|cell| cell.key_number).collect();
         self.writes.push(write);
@@ -392,7 +400,7 @@ impl Oracle {
                 && shown.stamp >= stamp
             {
                 let text = format!("a new write got {stamp}, not above {} shown", shown.stamp);
-                return Err(Fault::at_node(node, "order", text));
+                return Err(Violation::at_node(node, "order", text));
             }
             let is_merged = true;
             self.deliver(node, number, key_number, is_merged);
@@ -407,8 +415,12 @@ impl Oracle {
 
     /// Returns the number of the recorded write that a message carries, in whole or in part. Fails if no such write was
     /// recorded, or if its cells differ.
-    pub(super) fn find_matching_write(&self, node: usize, write: &Write) -> Result<usize, Fault> {
-        let invented = |what: String| Fault::at_node(node, "invented", what);
+    pub(super) fn find_matching_write(
+        &self,
+        node: usize,
+        write: &Write,
+    ) -> Result<usize, Violation> {
+        let invented = |what: String| Violation::at_node(node, "invented", what);
         let stamp = write.stamp;
         let Some(number) = self.write_number_of(stamp) else {
             return Err(invented(format!("{stamp} reached it, which nobody wrote")));

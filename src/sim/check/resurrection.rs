@@ -5,7 +5,7 @@
 //! or was collected. Tombstone collection must preserve this invariant. A node that lacks the delete may serve the
 //! value for a while. At the end of a run all nodes have the same dots, and all are checked.
 
-use super::Fault;
+use super::Violation;
 use super::oracle::Oracle;
 use crate::sim::world::World;
 
@@ -15,7 +15,7 @@ pub(super) fn check(
     node: usize,
     oracle: &Oracle,
     keys: &[usize],
-) -> Result<(), Fault> {
+) -> Result<(), Violation> {
     let Some(shard) = world.shard(node) else { return Ok(()) };
     let reader = shard.reader();
     for &key in keys {
@@ -30,7 +30,7 @@ pub(super) fn check(
             {
                 let key = oracle.key(key);
                 let text = format!("{key} shows {stamp}, which was deleted by {deleted_at}");
-                return Err(Fault::at_node(node, "resurrection", text));
+                return Err(Violation::at_node(node, "resurrection", text));
             }
         }
     }

@@ -6,7 +6,7 @@
 //!
 //! The `Oracle` is the reference model, which knows the keys that clients have written.
 
-use super::Fault;
+use super::Violation;
 use super::oracle::Oracle;
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::stamp::Stamp;
@@ -25,7 +25,7 @@ const SCAN_COUNT: usize = 16;
 const ROUND_OPENING: &str = "open";
 
 /// Compares every node with the first, and checks each node's scan.
-pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
+pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Violation> {
     let mut shards = world.shards();
     let Some((first_node, first_shard)) = shards.next() else { return Ok(()) };
     for (node, shard) in shards {
@@ -44,13 +44,13 @@ pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
             if expected != actual && !is_collected {
                 let text =
                     format!("{key} is {actual:?}, at n{} it is {expected:?}", first_node + 1);
-                return Err(Fault::at_node(node, "same", text));
+                return Err(Violation::at_node(node, "same", text));
             }
         }
         let (expected, actual) = (first_shard.summary(), shard.summary());
         if expected != actual {
             let text = format!("sums up as {actual:?}, n{} as {expected:?}", first_node + 1);
-            return Err(Fault::at_node(node, "same", text));
+            return Err(Violation::at_node(node, "same", text));
         }
     }
     for (node, shard) in world.shards() {
@@ -60,7 +60,7 @@ pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
 }
 
 /// Checks that a scan returns exactly the readable keys, each once, and that the store's key count agrees.
-fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> {
+fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Violation> {
     let mut scanned = Vec::new();
     let mut cursor = 0;
     loop {
@@ -86,7 +86,7 @@ fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> 
         let (scanned, counted) = (scanned.len(), shard.store().keys_live());
         let text =
             format!("{} keys show, {scanned} are scanned, {counted} counted", readable_keys.len());
-        return Err(Fault::at_node(node, "same", text));
+        return Err(Violation::at_node(node, "same", text));
     }
     Ok(())
 }
@@ -102,18 +102,18 @@ fn content(shard: &Shard, key: &[u8]) -> Option<(Stamp, Content)> {
 /// Checks that since the tally was last reset, the nodes have kept opening rounds and sent nothing else, and that no
 /// exchange is unfinished. If the cluster uses a roster, no tombstone, expired key or resync may remain either, except
 /// at nodes that keep a backlog.
-pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
+pub(super) fn check_quiet(world: &World) -> Result<(), Violation> {
     for (kind, count) in world.tally().kinds() {
         if kind != ROUND_OPENING && count.messages > 0 {
             let text = format!("{} messages of kind {kind} while idle", count.messages);
-            return Err(Fault::without_node("quiet", text));
+            return Err(Violation::without_node("quiet", text));
         }
     }
     for (node, shard) in world.shards() {
         if shard.exchanges() != (0, 0) {
             let (outgoing, incoming) = shard.exchanges();
             let text = format!("{outgoing} deltas out and {incoming} in are left hanging");
-            return Err(Fault::at_node(node, "quiet", text));
+            return Err(Violation::at_node(node, "quiet", text));
         }
     }
     let uses_roster = world.plan().settings.roster;
@@ -122,20 +122,20 @@ pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
             let status = shard.collection();
             if status.tombstones > 0 {
                 let text = format!("tombstones are left: {status:?}");
-                return Err(Fault::at_node(node, "collected", text));
+                return Err(Violation::at_node(node, "collected", text));
             }
             if shard.store().keys_with_deadline() > 0 {
                 let text = "keys with deadlines that have passed are left".to_owned();
-                return Err(Fault::at_node(node, "expired", text));
+                return Err(Violation::at_node(node, "expired", text));
             }
-            let is_resyncing = shard.is_filling();
+            let is_resyncing = shard.is_resyncing();
             if is_resyncing {
-                return Err(Fault::at_node(node, "collected", "is still resyncing".to_owned()));
+                return Err(Violation::at_node(node, "collected", "is still resyncing".to_owned()));
             }
         }
     }
     if world.plan().nodes > 1 && world.tally().of(ROUND_OPENING).messages == 0 {
-        return Err(Fault::without_node("quiet", "nobody opens rounds any more".to_owned()));
+        return Err(Violation::without_node("quiet", "nobody opens rounds any more".to_owned()));
     }
     Ok(())
 }

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Fault;
+use super::Violation;
 use super::oracle::Oracle;
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::stamp::Stamp;
@@ -39,7 +39,7 @@ impl VisibilityChecker {
         node: usize,
         oracle: &Oracle,
         keys: &[usize],
-    ) -> Result<(), Fault> {
+    ) -> Result<(), Violation> {
         let Some(shard) = world.shard(node) else { return Ok(()) };
         let reader = shard.reader();
         for &key in keys {
@@ -58,7 +58,7 @@ impl VisibilityChecker {
             // stamp of such a key may then go down.
             let lower_bound = before.filter(|_| !is_collected && !oracle.may_have_survivor(name));
             check_monotonic(lower_bound, current)
-                .map_err(|what| Fault::at_node(node, "order", format!("{name}: {what}")))?;
+                .map_err(|what| Violation::at_node(node, "order", format!("{name}: {what}")))?;
             let Some((write, cell)) = oracle.shown_write(node, key) else { continue };
             match current {
                 Some((stamp, _)) if stamp == write.stamp => {}
@@ -66,7 +66,7 @@ impl VisibilityChecker {
                 _ => {
                     let (current, expected) = (current.map(|(stamp, _)| stamp), write.stamp);
                     let text = format!("{name} shows {current:?}, where {expected} has reached it");
-                    return Err(Fault::at_node(node, "shown", text));
+                    return Err(Violation::at_node(node, "shown", text));
                 }
             }
             // Read at wall time 0, at which no key has expired.
@@ -74,7 +74,7 @@ impl VisibilityChecker {
             let content = content.unwrap_or(Content::Tombstone);
             if content != cell.content {
                 let text = format!("{name} shows {content:?}, written {:?}", cell.content);
-                return Err(Fault::at_node(node, "invented", text));
+                return Err(Violation::at_node(node, "invented", text));
             }
         }
         Ok(())

@@ -5,7 +5,7 @@
 //! ARCHITECTURE.md). Only the dots that a step adds are checked. That suffices, because a key's stamp at a node only
 //! increases.
 
-use super::Fault;
+use super::Violation;
 use super::oracle::Oracle;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::version::VersionVector;
@@ -34,7 +34,7 @@ impl VectorChecker {
         world: &World,
         node: usize,
         oracle: &Oracle,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), Violation> {
         let Some(shard) = world.shard(node) else { return Ok(()) };
         let (current, before) = (shard.vector(), &self.last_checked[node]);
         if current == before {
@@ -42,7 +42,7 @@ impl VectorChecker {
         }
         if !current.covers(before) {
             let gone = before.minus(current);
-            return Err(Fault::at_node(node, "vector", format!("no longer claims {gone:?}")));
+            return Err(Violation::at_node(node, "vector", format!("no longer claims {gone:?}")));
         }
         let reader = shard.reader();
         for (origin, ranges) in current.minus(before) {
@@ -54,7 +54,7 @@ impl VectorChecker {
                 }
                 let Some((stamp, cell)) = oracle.cell_with_dot(dot) else {
                     let text = format!("claims {dot}, which nobody wrote");
-                    return Err(Fault::at_node(node, "vector", text));
+                    return Err(Violation::at_node(node, "vector", text));
                 };
                 let key = oracle.key(cell.key_number);
                 let shown = reader.stamp(key).map(|(stamp, _)| stamp);
@@ -62,7 +62,7 @@ impl VectorChecker {
                     && !oracle.is_collected(shard, cell.key_number, stamp)
                 {
                     let text = format!("claims {dot} ({stamp}), but {key} has {shown:?}");
-                    return Err(Fault::at_node(node, "vector", text));
+                    return Err(Violation::at_node(node, "vector", text));
                 }
             }
         }

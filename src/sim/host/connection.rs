@@ -134,8 +134,7 @@ impl HostContext<'_> {
             output.outcomes.push((token, Outcome::failed(failure)));
             return false;
         }
-        // `dice` seeds the command's random choices.
-        let moment = Moment { wall: self.plan.wall(self.host.node_index, self.now), dice: token.0 };
+        let moment = Moment { wall: self.plan.wall(self.host.node_index, self.now), seed: token.0 };
         let submission = Submission { is_behind_write, ..Submission::new(token, task, moment) };
         let Some(outcome) = shard.submit(self.now, submission, output) else { return true };
         // Queue the immediate outcome like a later one, so that `process_output` delivers both kinds.

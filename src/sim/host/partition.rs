@@ -249,7 +249,7 @@ impl HostContext<'_> {
             return false;
         }
         let task = split::confine_to_shard(layout, shard, Cow::Borrowed(task));
-        let moment = Moment { wall, dice: seed };
+        let moment = Moment { wall, seed };
         replica.allow_delayed_pushes();
         let outcome =
             replica.shard.submit(now, Submission::new(token, &task, moment), &mut replica.output);
@@ -274,7 +274,7 @@ impl HostContext<'_> {
             (Token(self.partition().last_proposal_token), proposal.operation().into());
         let moment = Moment {
             wall: self.plan.wall(self.host.node_index, self.now),
-            dice: self.host.rng.u64(..),
+            seed: self.host.rng.u64(..),
         };
         if let Some(control) = self.host.replica(CONTROL) {
             let outcome = control.shard.submit(

@@ -235,8 +235,7 @@ impl Requests {
     /// Checks the last write to each key in a converged cluster. It must be present if it was acknowledged, and the key
     /// must be absent if it was refused.
     pub(super) fn check_contents(&mut self, world: &World) -> Result<(), String> {
-        // `dice` is the seed of random commands, which a `GET` is not.
-        let moment = Moment { wall: wall_at(world.now()), dice: 0 };
+        let moment = Moment { wall: wall_at(world.now()), seed: 0 };
         let replicas: Vec<_> = world.listed_replicas().collect();
         let mut seen_keys = BTreeSet::new();
         let last_writes = self.all.iter().rev().filter(|(request, _)| {

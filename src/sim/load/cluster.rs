@@ -1,6 +1,6 @@
 //! A simulated cluster for load tests. A test's script calls the methods of `Cluster` to send requests and inject
 //! failures. After every simulated event, the cluster checks that no request is overdue and that the traffic is within
-//! its limit. A failed check is returned as a `Fault`.
+//! its limit. A failed check is returned as a `Violation`.
 //!
 //! Each node *owes* its clients a certain kind of reply (`OwedReply`), and the script's failures lower what it owes:
 //!
@@ -27,7 +27,7 @@ use crate::protocol::model::level::LEVEL_MAX;
 use crate::protocol::model::time::Time;
 use crate::protocol::profile::Profile;
 use crate::protocol::strong::SwitchOrder;
-use crate::sim::check::Fault;
+use crate::sim::check::Violation;
 use crate::sim::happening::{Happening, Timer};
 use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of};
 use crate::sim::rig::FAILURE_DETECTION_DELAY;
@@ -195,7 +195,7 @@ impl Cluster {
     }
 
     /// Waits for the nodes to connect and converge, and switches them to `mode`.
-    pub fn form(&mut self, mode: Mode) -> Result<(), Fault> {
+    pub fn form(&mut self, mode: Mode) -> Result<(), Violation> {
         self.pass(RECOVERY_TIME)?;
         self.await_convergence()?;
         self.switch(mode)?;
@@ -236,13 +236,13 @@ impl Cluster {
     }
 
     /// Sends a `SET` of a new key from a new client.
-    pub fn set(&mut self, node: usize, bytes: usize) -> Result<Key, Fault> {
+    pub fn set(&mut self, node: usize, bytes: usize) -> Result<Key, Violation> {
         let key = self.requests.new_key(bytes);
         self.send(node, key, RequestKind::Set, None).map(|()| key)
     }
 
     /// Sends a `SET` of an earlier key from a new client. The key's earlier writes must have their answers.
-    pub fn overwrite(&mut self, node: usize, key: Key, bytes: usize) -> Result<Key, Fault> {
+    pub fn overwrite(&mut self, node: usize, key: Key, bytes: usize) -> Result<Key, Violation> {
         let key = self.requests.next_version(key, bytes);
         self.send(node, key, RequestKind::Set, None).map(|()| key)
     }
@@ -260,7 +260,7 @@ impl Cluster {
 
     /// Waits until the replicas of all healthy nodes have this write. If the write has ended in `UNKNOWN`, it may never
     /// arrive, so the wait ends too.
-    pub(super) fn await_copies(&mut self, key: Key) -> Result<(), Fault> {
+    pub(super) fn await_copies(&mut self, key: Key) -> Result<(), Violation> {
         self.wait_while(REQUEST_TIME_MAX, |cluster| {
             let lagging_node = cluster
                 .lacking(key)
@@ -277,7 +277,7 @@ impl Cluster {
     }
 
     /// Sends a `GET` from a new client.
-    pub fn get(&mut self, node: usize, key: Key) -> Result<(), Fault> {
+    pub fn get(&mut self, node: usize, key: Key) -> Result<(), Violation> {
         self.send(node, key, RequestKind::Get, None)
     }
 
@@ -309,7 +309,7 @@ impl Cluster {
 
     /// Cuts a node off during a burst of small writes. Some of the writes have then left the node, but the votes on
     /// them never reach it.
-    pub fn cut_off_while_writing(&mut self, node: usize) -> Result<(), Fault> {
+    pub fn cut_off_while_writing(&mut self, node: usize) -> Result<(), Violation> {
         for _ in 0..16 {
             self.set(node, SMALL_BYTES)?;
             self.pass(Duration::from_micros(250))?;
@@ -364,7 +364,7 @@ impl Cluster {
     }
 
     /// Brings back a node that was cut off, frozen or killed. It may refuse requests until [`Cluster::settle`].
-    pub fn bring_back(&mut self, node: usize) -> Result<(), Fault> {
+    pub fn bring_back(&mut self, node: usize) -> Result<(), Violation> {
         self.trace_action(format!("node {node} returns"));
         self.set_owed_reply(node, OwedReply::AnswerOrRefusal);
         let act = if self.world.is_paused(node) { Act::Resume(node) } else { Act::Restart(node) };
@@ -373,7 +373,7 @@ impl Cluster {
 
     /// Switches the mode, and waits until all present nodes have switched. A switch to strong mode leaves out the nodes
     /// that are away.
-    pub fn switch(&mut self, to: Mode) -> Result<(), Fault> {
+    pub fn switch(&mut self, to: Mode) -> Result<(), Violation> {
         let (away, present): (Vec<_>, Vec<_>) = (0..self.owed_replies.len())
             .partition(|node| self.owed_replies[*node] <= OwedReply::Reply);
         let has_switched = |cluster: &Self| {
@@ -406,7 +406,7 @@ impl Cluster {
     }
 
     /// Runs the simulation for `time`, with checks after every step.
-    pub fn pass(&mut self, time: Duration) -> Result<(), Fault> {
+    pub fn pass(&mut self, time: Duration) -> Result<(), Violation> {
         let end = self.now() + time;
         while let Some(event) = self.world.next(end) {
             if let Happening::Routed { from, to, frame } = &event {
@@ -424,7 +424,7 @@ impl Cluster {
     }
 
     /// Waits for the replies to all requests so far, at the nodes that are not cut off.
-    pub fn await_replies(&mut self) -> Result<(), Fault> {
+    pub fn await_replies(&mut self) -> Result<(), Violation> {
         let now = self.now();
         self.wait_while(REQUEST_TIME_MAX, |cluster| {
             let is_reachable =
@@ -441,7 +441,7 @@ impl Cluster {
     /// Stops the clients, removes extra delays and waits for convergence. All nodes must have been brought back. Then
     /// checks that the data is right, that requests are fast again, and that the links are idle. Returns the bytes sent
     /// to each node since the last call.
-    pub fn settle(&mut self) -> Result<Vec<usize>, Fault> {
+    pub fn settle(&mut self) -> Result<Vec<usize>, Violation> {
         self.clients.clear();
         (0..self.owed_replies.len())
             .for_each(|node| self.world.network.set_delay(node, Duration::ZERO));
@@ -449,7 +449,7 @@ impl Cluster {
         self.trace_action(format!("at rest after {} bytes", self.meter.bytes_sent));
         self.pass(RECOVERY_TIME)?;
         let received = self.meter.bytes_received.clone();
-        self.requests.check_contents(&self.world).map_err(|what| self.fault(&what))?;
+        self.requests.check_contents(&self.world).map_err(|what| self.violation(&what))?;
         // Service must be normal: a small write and a read at each node finish quickly.
         self.owed_replies.fill(OwedReply::Answer);
         for node in 0..self.owed_replies.len() {
@@ -459,7 +459,7 @@ impl Cluster {
         let round_trip = 2 * self.world.plan().wires.latency_max(self.owed_replies.len());
         self.pass(NORMAL_TIME_MAX + NORMAL_ROUND_TRIPS_MAX * round_trip)?;
         if let Some(slow) = self.requests.pending().next() {
-            return Err(self.fault(&format!("{slow} is slow, although the links are idle")));
+            return Err(self.violation(&format!("{slow} is slow, although the links are idle")));
         }
         // Find a second in which no log grows, and check that the links were idle during it.
         for _ in 0..=LOG_GROWTH_SECONDS_MAX {
@@ -472,17 +472,21 @@ impl Cluster {
         }
         self.meter
             .check_idle_traffic(self.now())
-            .map_err(|what| self.fault(&format!("at rest, {what}")))?;
+            .map_err(|what| self.violation(&format!("at rest, {what}")))?;
         self.meter.reset(self.now());
         Ok(received)
     }
 
-    /// Returns the result of the run, which ended with `fault` if that is set. Writes the run's trace to `story`.
-    pub(super) fn verdict(self, fault: Option<Fault>, story: Option<&mut Story>) -> Verdict {
+    /// Returns the result of the run, which ended with `violation` if that is set. Writes the run's trace to `story`.
+    pub(super) fn verdict(
+        self,
+        violation: Option<Violation>,
+        story: Option<&mut Story>,
+    ) -> Verdict {
         story.into_iter().for_each(|story| self.trace.write_to(story));
         let (lasted, writes) =
             (self.now().since(Time::START), self.requests.acknowledged_keys().count());
-        Verdict { fault, lasted, writes, tally: *self.world.tally(), ..self.verdict }
+        Verdict { violation, lasted, writes, tally: *self.world.tally(), ..self.verdict }
     }
 
     pub(super) fn trace_action(&mut self, line: String) {
@@ -495,9 +499,9 @@ impl Cluster {
         }
     }
 
-    fn fault(&self, what: &str) -> Fault {
+    fn violation(&self, what: &str) -> Violation {
         let what = format!("{what}{}{}", self.trace.summary(), self.world.describe_replicas());
-        Fault { at: self.now(), node: None, checker: "progress", what }
+        Violation { at: self.now(), node: None, checker: "progress", what }
     }
 
     /// Sets the kind of reply that a node owes. If that makes the node away, cuts it off from the present nodes, and
@@ -512,7 +516,7 @@ impl Cluster {
     }
 
     /// Waits until all links are up and have nothing queued, no client waits, and the replicas have converged.
-    fn await_convergence(&mut self) -> Result<(), Fault> {
+    fn await_convergence(&mut self) -> Result<(), Violation> {
         self.wait_while(CONVERGENCE_TIME_MAX, |cluster| {
             let (network, nodes) = (&cluster.world.network, cluster.owed_replies.len());
             let is_linked =
@@ -530,12 +534,12 @@ impl Cluster {
     fn wait_while(
         &mut self,
         time_max: Duration,
-        mut reason_to_wait: impl FnMut(&mut Self) -> Result<Option<String>, Fault>,
-    ) -> Result<(), Fault> {
+        mut reason_to_wait: impl FnMut(&mut Self) -> Result<Option<String>, Violation>,
+    ) -> Result<(), Violation> {
         let (began_at, time_max) = (self.now(), time_max + self.meter.extra_time());
         while let Some(reason) = reason_to_wait(self)? {
             if self.now().since(began_at) > time_max {
-                return Err(self.fault(&format!("after {time_max:.1?}, {reason}")));
+                return Err(self.violation(&format!("after {time_max:.1?}, {reason}")));
             }
             self.pass(POLL_INTERVAL)?;
         }
@@ -549,7 +553,7 @@ impl Cluster {
         self.world.set_timer(at, Timer::Client(self.clients_started));
     }
 
-    fn send_for_client(&mut self, number: u32) -> Result<(), Fault> {
+    fn send_for_client(&mut self, number: u32) -> Result<(), Violation> {
         let Some(&Client { node, write_bytes: bytes, .. }) = self.clients.get(&number) else {
             return Ok(());
         };
@@ -567,7 +571,7 @@ impl Cluster {
         key: Key,
         kind: RequestKind,
         client: Option<u32>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), Violation> {
         let is_read = kind == RequestKind::Get;
         let request = Request {
             node,
@@ -589,13 +593,13 @@ impl Cluster {
         &mut self,
         node: usize,
         perform: impl FnOnce(&mut World),
-    ) -> Result<(), Fault> {
+    ) -> Result<(), Violation> {
         self.world.begin_step();
         perform(&mut self.world);
         self.verdict.steps += 1;
         self.meter.observe(&mut self.world);
         self.trace.observe(&self.world, node);
-        self.check_step().map_err(|what| self.fault(&what))
+        self.check_step().map_err(|what| self.violation(&what))
     }
 
     /// Validates the last step's replies and schedules their clients' next requests. Then checks that no request is

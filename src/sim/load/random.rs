@@ -1,5 +1,5 @@
 //! Random runs with large values: the scenarios `pictures` and `shards-pictures` of `quorumor simulate`. A *picture* is
-//! a large value. A failed check is returned as a `Fault`.
+//! a large value. A failed check is returned as a `Violation`.
 //!
 //! A seed determines the links, the size of a picture, and a few *episodes*, such as a failover or an overload. Every
 //! node has clients with small requests during an episode, and the cluster must converge after it.
@@ -20,7 +20,7 @@ use super::cluster::{Cluster, Conditions, SMALL_BYTES};
 use super::links::Links;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::Mode;
-use crate::sim::check::Fault;
+use crate::sim::check::Violation;
 use crate::sim::rig::FAILURE_DETECTION_DELAY;
 use crate::sim::story::Story;
 use crate::sim::trial::Verdict;
@@ -121,8 +121,8 @@ impl Scenario {
             varies_delays: seed % 5 == 4,
             rng,
         };
-        let fault = script.run().err();
-        script.cluster.verdict(fault, story)
+        let violation = script.run().err();
+        script.cluster.verdict(violation, story)
     }
 }
 
@@ -147,7 +147,7 @@ fn draw_uplinks(rng: &mut fastrand::Rng, nodes: usize) -> Links {
 // The episodes use two methods of `Cluster` throughout. `pass` runs the simulation for a given time. `settle` stops the
 // clients, waits for convergence and checks the data.
 impl Script {
-    fn run(&mut self) -> Result<(), Fault> {
+    fn run(&mut self) -> Result<(), Violation> {
         self.cluster.form(self.mode)?;
         for _ in 0..EPISODES {
             let delayed_node = self.varies_delays.then(|| self.rng.usize(..self.node_count));
@@ -177,7 +177,7 @@ impl Script {
 
     /// Fails a receiver of a picture, within the time that the writer needs to send one copy. The other receivers must
     /// get the picture before that node returns, even if it was to forward a stripe to them.
-    fn fail_forwarder(&mut self) -> Result<(), Fault> {
+    fn fail_forwarder(&mut self) -> Result<(), Violation> {
         self.picture_bytes =
             self.picture_bytes.clamp(STREAM_PICTURE_BYTES / 5, STREAM_PICTURE_BYTES);
         self.begin_episode("a forwarder's fault");
@@ -198,7 +198,7 @@ impl Script {
 
     /// Cuts off the primary for a few seconds, while a client at another node writes one picture after another. The
     /// primary's own clients must get their replies although that stream goes on.
-    fn outage_in_stream(&mut self) -> Result<(), Fault> {
+    fn outage_in_stream(&mut self) -> Result<(), Violation> {
         self.switch(Mode::Strong)?;
         self.cluster.settle()?;
         self.picture_bytes = STREAM_PICTURE_BYTES;
@@ -215,7 +215,7 @@ impl Script {
     }
 
     /// Writes a picture, and reads it at two random nodes.
-    fn write_and_read_picture(&mut self) -> Result<(), Fault> {
+    fn write_and_read_picture(&mut self) -> Result<(), Violation> {
         self.begin_episode("posts");
         let key = self.begin_picture_write()?;
         self.cluster.await_replies()?;
@@ -223,7 +223,7 @@ impl Script {
     }
 
     /// Switches the mode while a picture is in flight.
-    fn switch_during_transfer(&mut self) -> Result<(), Fault> {
+    fn switch_during_transfer(&mut self) -> Result<(), Violation> {
         self.begin_episode("a toggle");
         let key = self.begin_picture_write()?;
         self.switch(if self.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong })?;
@@ -231,7 +231,7 @@ impl Script {
     }
 
     /// Fails a node, usually the primary, while a picture is in flight.
-    fn failover(&mut self) -> Result<(), Fault> {
+    fn failover(&mut self) -> Result<(), Violation> {
         if self.mode == Mode::Eventual {
             self.switch(Mode::Strong)?;
             self.cluster.settle()?;
@@ -256,7 +256,7 @@ impl Script {
     }
 
     /// A node writes pictures while it is cut off, and in most runs misses a switch to strong mode.
-    fn late_writes(&mut self) -> Result<(), Fault> {
+    fn late_writes(&mut self) -> Result<(), Violation> {
         if self.mode == Mode::Strong {
             self.switch(Mode::Eventual)?;
             self.cluster.settle()?;
@@ -276,7 +276,7 @@ impl Script {
     }
 
     /// Clients write pictures 10 times as fast as the links can carry them.
-    fn overload(&mut self) -> Result<(), Fault> {
+    fn overload(&mut self) -> Result<(), Violation> {
         let write_count = self.draw_burst_length();
         self.begin_episode(&format!("a burst of {write_count} writes"));
         self.cluster.overload();
@@ -302,7 +302,7 @@ impl Script {
     }
 
     /// Writes a picture at a random node, and returns at a random point of its transfer.
-    fn begin_picture_write(&mut self) -> Result<Key, Fault> {
+    fn begin_picture_write(&mut self) -> Result<Key, Violation> {
         let key = self.cluster.set(self.rng.usize(..self.node_count), self.picture_bytes)?;
         self.cluster.pass(
             (5 * MS + self.cluster.transfer_time(self.picture_bytes)).mul_f64(self.rng.f64()),
@@ -314,7 +314,7 @@ impl Script {
         self.rng.usize(2..=(BURST_BYTES_MAX / self.picture_bytes).clamp(2, BURST_WRITES_MAX))
     }
 
-    fn switch(&mut self, to: Mode) -> Result<(), Fault> {
+    fn switch(&mut self, to: Mode) -> Result<(), Violation> {
         self.mode = to;
         self.cluster.switch(to)
     }

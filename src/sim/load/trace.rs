@@ -36,8 +36,8 @@ impl Trace {
     /// Records the notable events and large messages that a node's last input has produced.
     pub(super) fn observe(&mut self, world: &World, node: usize) {
         for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.event_sources) {
-            // `Rebuilding` and `Rebuilt` are the start and the end of a resync.
-            if let Event::Strong(_) | Event::Rebuilding { .. } | Event::Rebuilt { .. } = event {
+            if let Event::Strong(_) | Event::FullCopyRequested { .. } | Event::Joined { .. } = event
+            {
                 self.detail(world.now(), &format!("node {node}, shard {shard}: {event:?}"));
             }
         }

@@ -425,7 +425,7 @@ mod tests {
     fn a_replaced_voter_becomes_ready() {
         let scenario = Scenario::named("shards-orphans").unwrap();
         for seed in [84, 224] {
-            assert!(scenario.run(seed, None, None).fault.is_none(), "{seed}");
+            assert!(scenario.run(seed, None, None).violation.is_none(), "{seed}");
         }
     }
 
@@ -437,10 +437,10 @@ mod tests {
         let failing_seed = (1..=40).find_map(|seed| {
             let mut script = scenario.script(seed, None);
             script.plan.injected_bug = InjectedBug::LosesMerges;
-            trial::run(&script, None).fault.map(|_| seed)
+            trial::run(&script, None).violation.map(|_| seed)
         });
         let seed = failing_seed.expect("the defect goes unnoticed");
-        assert!(scenario.run(seed, None, None).fault.is_none());
+        assert!(scenario.run(seed, None, None).violation.is_none());
     }
 
     /// With the injected bug, a voter sends only some of a connection's pipelined reads through the log.
@@ -465,9 +465,9 @@ mod tests {
         let is_caught = |seed: &u64| {
             let mut script = scenario.script(*seed, None);
             script.plan.injected_bug = bug;
-            trial::run(&script, None).fault.is_some_and(|it| it.checker == checker)
+            trial::run(&script, None).violation.is_some_and(|it| it.checker == checker)
         };
         let seed = (1..=60).find(is_caught).expect("a seed shows it");
-        assert_eq!(scenario.run(seed, None, None).fault, None);
+        assert_eq!(scenario.run(seed, None, None).violation, None);
     }
 }

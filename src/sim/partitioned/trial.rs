@@ -5,8 +5,8 @@
 //! switching the mode, and polls the cluster's status.
 //!
 //! The generic `Trial` runs the world, one step (one event) at a time, and calls the hooks of `PartitionedChecker`. A
-//! check that fails returns a `Violation`, the checker's name and a description, which `to_fault` turns into the
-//! trial's `Fault`.
+//! check that fails returns a `Finding`, the checker's name and a description, which `to_violation` turns into the
+//! trial's `Violation`.
 
 mod trace;
 
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::check::outcome;
 use super::check::status::StatusChecker;
-use super::check::{Violation, copies, replies, rest};
+use super::check::{Finding, copies, replies, rest};
 use super::clients::{Clients, DELETE_ONLY, PRELOADED_KEYS, READ_ONLY, Request};
 use super::operator::Operator;
 use super::script::{OperatorOrder, Script};
@@ -31,7 +31,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::shard::Shard;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::outcome::Token;
-use crate::sim::check::Fault;
+use crate::sim::check::Violation;
 use crate::sim::defect::Defect;
 use crate::sim::disk::SYNC_INTERVAL;
 use crate::sim::guarantees::GuaranteeChecker;
@@ -110,7 +110,7 @@ pub(super) fn run(script: &Script, story: Option<&mut Story>) -> Verdict {
 }
 
 impl TrialChecker for PartitionedChecker<'_> {
-    fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
+    fn run(trial: &mut Trial<'_, Self>) -> Result<(), Violation> {
         let result = trial.run_script();
         if trial.is_traced() {
             let lines = trace::end(&trial.world, &trial.checker.clients.records.all);
@@ -119,7 +119,7 @@ impl TrialChecker for PartitionedChecker<'_> {
         result
     }
 
-    fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
+    fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Violation> {
         if let Happening::Act(Act::Crash(node)) = happening {
             let may_lose_writes = world.plan().settings.durability != Durability::Always;
             self.on_crash(world, *node, may_lose_writes);
@@ -127,16 +127,19 @@ impl TrialChecker for PartitionedChecker<'_> {
         Ok(())
     }
 
-    fn after(trial: &mut Trial<'_, Self>, replies: Vec<(Token, ClientReply)>) -> Result<(), Fault> {
-        trial.process_step_results(replies).map_err(|violation| trial.to_fault(violation))?;
+    fn after(
+        trial: &mut Trial<'_, Self>,
+        replies: Vec<(Token, ClientReply)>,
+    ) -> Result<(), Violation> {
+        trial.process_step_results(replies).map_err(|it| trial.to_violation(it))?;
         trial.checker.clients.records.assign_periods(&trial.world);
         Ok(())
     }
 
-    fn timer(trial: &mut Trial<'_, Self>, timer: Timer) -> Result<(), Fault> {
+    fn timer(trial: &mut Trial<'_, Self>, timer: Timer) -> Result<(), Violation> {
         match timer {
             Timer::Operator => {
-                return trial.poll_operator().map_err(|violation| trial.to_fault(violation));
+                return trial.poll_operator().map_err(|it| trial.to_violation(it));
             }
             Timer::Order(number) => {
                 let (_, order) = trial.checker.script.orders[number as usize];
@@ -194,7 +197,7 @@ impl PartitionedChecker<'_> {
 }
 
 impl Trial<'_, PartitionedChecker<'_>> {
-    fn run_script(&mut self) -> Result<(), Fault> {
+    fn run_script(&mut self) -> Result<(), Violation> {
         let script = self.checker.script;
         self.world.set_timer(Time::START, Timer::Operator);
         if !script.starts_unformed {
@@ -216,7 +219,8 @@ impl Trial<'_, PartitionedChecker<'_>> {
         // If the cluster does not come to rest, a wrong reply may be the cause. So check the replies before reporting
         // that.
         let rest_result = self.wait_until(Self::check_at_rest);
-        replies::check(script, &self.checker.clients.records).map_err(|it| self.to_fault(it))?;
+        replies::check(script, &self.checker.clients.records)
+            .map_err(|it| self.to_violation(it))?;
         rest_result?;
         self.record_convergence();
         // Read every key at every node.
@@ -227,11 +231,11 @@ impl Trial<'_, PartitionedChecker<'_>> {
         for node in self.world.hosts().map(|(node, _)| node).collect::<Vec<_>>() {
             self.send_and_wait(node, reads.clone())?;
         }
-        self.run_final_checks(first_final_read).map_err(|violation| self.to_fault(violation))
+        self.run_final_checks(first_final_read).map_err(|it| self.to_violation(it))
     }
 
     /// Lets the cluster form, and stores keys durably at all their replicas.
-    fn preload(&mut self) -> Result<(), Fault> {
+    fn preload(&mut self) -> Result<(), Violation> {
         self.wait_until(Self::check_at_rest)?;
         let keys = (0..PRELOADED_KEYS)
             .flat_map(|it| [READ_ONLY, DELETE_ONLY].map(|prefix| format!("{prefix}{it}")));
@@ -239,14 +243,14 @@ impl Trial<'_, PartitionedChecker<'_>> {
         if let Some(failed) =
             self.checker.clients.records.all.iter().find(|it| !it.is_acknowledged())
         {
-            return Err(self.to_fault(("served", failed.to_string())));
+            return Err(self.to_violation(("served", failed.to_string())));
         }
         self.wait_until(Self::check_at_rest)?;
         self.run_until(self.world.now() + 2 * SYNC_INTERVAL)
     }
 
     /// Sends a pipeline from a new client, and waits for the replies.
-    fn send_and_wait(&mut self, node: usize, requests: Vec<Request>) -> Result<(), Fault> {
+    fn send_and_wait(&mut self, node: usize, requests: Vec<Request>) -> Result<(), Violation> {
         let client = self.checker.clients.connect(&self.world, node);
         self.checker.fixed_pipeline = Some(requests);
         self.step(Happening::Timer(Timer::Client(to_u32(client))))?;
@@ -254,9 +258,9 @@ impl Trial<'_, PartitionedChecker<'_>> {
     }
 
     /// Runs the world until `check` passes, and fails with its reason after `TIMEOUT`.
-    fn wait_until(&mut self, check: fn(&Self) -> Result<(), String>) -> Result<(), Fault> {
+    fn wait_until(&mut self, check: fn(&Self) -> Result<(), String>) -> Result<(), Violation> {
         self.wait_for(TIMEOUT, POLL_INTERVAL, |trial| check(trial).is_ok())?;
-        check(self).map_err(|why| self.to_fault(("rest", why)))
+        check(self).map_err(|why| self.to_violation(("rest", why)))
     }
 
     fn check_answered(&self) -> Result<(), String> {
@@ -280,7 +284,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
     /// - the final reads, which begin at the record with the index `first_final_read`;
     /// - all replies;
     /// - each serving replica's copy of the Redis stream that `sim::streams` appends to.
-    fn run_final_checks(&mut self, first_final_read: usize) -> Result<(), Violation> {
+    fn run_final_checks(&mut self, first_final_read: usize) -> Result<(), Finding> {
         let (world, PartitionedChecker { script, clients, latest_table, .. }) =
             (&self.world, &mut self.checker);
         let shards = world.hosts().flat_map(|(_, host)| host.data_shards());
@@ -294,13 +298,13 @@ impl Trial<'_, PartitionedChecker<'_>> {
             .try_for_each(|it| self.stream_client.check(world, it).map_err(|why| ("stream", why)))
     }
 
-    fn to_fault(&self, (check_name, what): Violation) -> Fault {
-        self.new_fault(None, check_name, what)
+    fn to_violation(&self, (check_name, what): Finding) -> Violation {
+        self.new_violation(None, check_name, what)
     }
 
     /// Lets the operator repeat the commands that have not taken effect yet, stops the nodes that have left, and checks
     /// the status that one remaining member reports.
-    fn poll_operator(&mut self) -> Result<(), Violation> {
+    fn poll_operator(&mut self) -> Result<(), Finding> {
         let nodes = 0..self.world.plan().nodes;
         // Other nodes may dial a node once it has durably joined the cluster.
         for node in nodes.clone() {
@@ -341,10 +345,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
 
     /// Processes the results of a step. It marks the writes that a crash has lost, connects clients to restarted nodes,
     /// and handles replies, new placement tables and deleted replicas.
-    fn process_step_results(
-        &mut self,
-        replies: Vec<(Token, ClientReply)>,
-    ) -> Result<(), Violation> {
+    fn process_step_results(&mut self, replies: Vec<(Token, ClientReply)>) -> Result<(), Finding> {
         let (world, checker) = (&mut self.world, &mut self.checker);
         let vectors_before_crash = std::mem::take(&mut checker.vectors_before_crash);
         copies::mark_lost_writes(
@@ -385,7 +386,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
         Ok(())
     }
 
-    fn on_reply(&mut self, token: Token, mut reply: ClientReply) -> Result<(), Violation> {
+    fn on_reply(&mut self, token: Token, mut reply: ClientReply) -> Result<(), Finding> {
         let (records, record_index) = (&mut self.checker.clients.records, token.0 as usize);
         // An injected bug, to test the checkers.
         if self.world.plan.has_defect(Defect::AnswersNilForErrors)
@@ -408,7 +409,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
         Ok(())
     }
 
-    fn on_replica_deleted(&mut self, replica: &Shard) -> Result<(), Violation> {
+    fn on_replica_deleted(&mut self, replica: &Shard) -> Result<(), Finding> {
         let (node, shard) = (index_of(replica.config().node), replica.config().shard);
         self.trace(|_| format!("n{} deletes its replica of shard {shard}", node + 1));
         let PartitionedChecker {
@@ -429,7 +430,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
 
     /// Records a placement table if it is new, and counts a completed mode switch. If the table advances a shard's
     /// move, this may schedule a crash of one of that shard's nodes, to test that step of the move.
-    fn on_table(&mut self, stored: Arc<StoredTable>) -> Result<(), Violation> {
+    fn on_table(&mut self, stored: Arc<StoredTable>) -> Result<(), Finding> {
         if stored.table.version <= self.checker.latest_table.table.version {
             return Ok(());
         }

@@ -249,6 +249,6 @@ impl PlanBuilder {
     /// Makes a random node resync.
     pub(super) fn add_resync(&mut self) {
         let (at, node) = (self.random_time(), self.any_node());
-        self.act(at, Act::Rebuild(node));
+        self.act(at, Act::Resync(node));
     }
 }

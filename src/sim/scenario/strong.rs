@@ -5,7 +5,7 @@
 //! written once or through one node only, and a write that was acknowledged in either mode must survive.
 //!
 //! A scenario's `draw` function builds one random plan. Some of a plan's acts have short names: `Ask` sends a client's
-//! requests, `Rebuild` starts a resync, `Wipe` empties a disk, `BringBack` replaces a disk by an earlier `Copy`, and
+//! requests, `Wipe` empties a disk, `BringBack` replaces a disk by an earlier `Copy`, and
 //! `Go` stops a node after its `Leave`.
 
 use std::time::Duration;
@@ -241,7 +241,7 @@ fn log_alone(builder: &mut PlanBuilder) {
         let node = builder.any_node();
         match builder.rng.usize(..3) {
             0 => {
-                builder.act(at, Act::Rebuild(node));
+                builder.act(at, Act::Resync(node));
                 if builder.rng.bool() {
                     let own_crash_at = at + MS * builder.rng.u32(1..300);
                     builder.add_outage(
@@ -259,7 +259,7 @@ fn log_alone(builder: &mut PlanBuilder) {
                 builder.act(at + 3_000 * MS, Act::Restart(node));
             }
             _ => {
-                builder.act(at, Act::Rebuild(node));
+                builder.act(at, Act::Resync(node));
                 let other = builder.any_node();
                 let crash_at = at + MS * builder.rng.u32(1..100);
                 builder.add_outage(crash_at, Act::Crash(other), Act::Restart(other), 1..2_000);

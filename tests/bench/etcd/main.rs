@@ -116,9 +116,9 @@ fn measure(cluster: &Cluster, case: &Case, keys: usize, length: Duration) -> Fig
     let mut clients = Clients::connect(cluster, cluster.primary() + case.first, case.clients);
     // The first request of a connection pays for its handshake.
     clients.ask(case.kind, (0..keys).cycle().take(case.clients));
-    let mut dice = fastrand::Rng::with_seed((case.clients + case.first) as u64);
+    let mut rng = fastrand::Rng::with_seed((case.clients + case.first) as u64);
     let (used, began) = (cluster.processor_time(), Instant::now());
-    let chosen = std::iter::from_fn(|| (began.elapsed() < length).then(|| dice.usize(..keys)));
+    let chosen = std::iter::from_fn(|| (began.elapsed() < length).then(|| rng.usize(..keys)));
     let mut times = clients.ask(case.kind, chosen);
     let (took, used) = (began.elapsed(), cluster.processor_time() - used);
     times.sort_unstable();

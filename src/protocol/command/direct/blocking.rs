@@ -39,7 +39,7 @@ impl<'a> DryRun<'a> {
         let mut cx = Execution::new(
             store.reader(),
             Some(store),
-            Moment { wall, dice: 0 },
+            Moment { wall, seed: 0 },
             Mode::Strong,
             Origin(0),
         );

@@ -109,7 +109,7 @@ impl<'a> Execution<'a> {
             reader,
             store,
             now: moment.wall,
-            random: StableRng::new(moment.dice), // `dice` is the seed.
+            random: StableRng::new(moment.seed),
             mode,
             writer,
             cells: Cells::new(),

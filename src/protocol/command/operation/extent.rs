@@ -91,7 +91,7 @@ mod tests {
     use crate::protocol::model::time::WallTime;
     use crate::protocol::store::{Limit, Store};
 
-    const MOMENT: Moment = Moment { wall: WallTime(1), dice: 7 };
+    const MOMENT: Moment = Moment { wall: WallTime(1), seed: 7 };
 
     fn with_task<T>(command: &str, run: impl FnOnce(&Task<'_>) -> T) -> T {
         let owned: OwnedArguments = command.split(' ').map(str::as_bytes).collect();

@@ -146,7 +146,7 @@ pub struct Moment {
     /// The wall-clock time at which the operation executes.
     pub wall: WallTime,
     /// The random seed, from which all random choices derive.
-    pub dice: u64,
+    pub seed: u64,
 }
 
 /// The consistency mode, which decides how writes are ordered.

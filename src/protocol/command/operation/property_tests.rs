@@ -159,7 +159,7 @@ impl Cluster {
         node: usize,
         operation: &Operation<'_>,
     ) -> (Answer, Option<(Stamp, Dot)>) {
-        let moment = Moment { wall: WallTime(1_000), dice: 3 };
+        let moment = Moment { wall: WallTime(1_000), seed: 3 };
         let output = &mut self.outputs[node];
         self.shards[node].execute(self.now, Token(0), operation, Some(moment), output);
         let (_, outcome) = output.outcomes.pop().unwrap();

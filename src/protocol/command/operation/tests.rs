@@ -22,7 +22,7 @@ impl SingleWriter {
     /// Executes an operation at `wall` milliseconds since 1970, and merges its cells. The operation is first encoded
     /// and decoded, as in the log.
     fn execute_at<'a>(&mut self, wall: u64, operation: impl Into<Operation<'a>>) -> Answer {
-        let moment = Moment { wall: WallTime(wall), dice: 7 };
+        let moment = Moment { wall: WallTime(wall), seed: 7 };
         let bytes = operation.into().encode();
         let operation = Operation::decode(&bytes).unwrap();
         let executed = execute(&self.store, &operation, moment, self.mode, Origin(1));
@@ -304,7 +304,7 @@ fn random_key_is_uniform() {
     );
     let mut times = BTreeMap::new();
     for seed in 0..5_000 {
-        let moment = Moment { wall: WallTime(0), dice: seed };
+        let moment = Moment { wall: WallTime(0), seed };
         let random = Operation::Keys(Keys::Random);
         let Answer::Bulk(key) = look(&node.store, &random, moment) else {
             panic!("there are keys")

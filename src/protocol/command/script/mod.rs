@@ -104,7 +104,7 @@ pub(crate) fn self_test_hash() -> u64 {
         (&script.sha, Argument(&script.code), Vec::new(), Vec::new());
     let invocation =
         Invocation { sha, code, keys, arguments, is_read_only: true, allows_oom: false };
-    let (store, moment) = (Store::new(0), Moment { wall: WallTime(0), dice: 0 });
+    let (store, moment) = (Store::new(0), Moment { wall: WallTime(0), seed: 0 });
     let mut cx = Execution::new(store.reader(), Some(&store), moment, Mode::Strong, Origin(0));
     match runtime::run_self_test(&mut cx, &invocation) {
         Some((Answer::Bulk(text), bytes, work)) => {

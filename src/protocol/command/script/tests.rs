@@ -44,7 +44,7 @@ impl Replica {
         let owned: OwnedArguments = arguments.iter().map(|argument| argument.as_bytes()).collect();
         let script =
             (arguments[0] == "eval").then(|| Script::compile(arguments[1].as_bytes()).unwrap());
-        let moment = Moment { wall: WallTime(1_000), dice: 7 };
+        let moment = Moment { wall: WallTime(1_000), seed: 7 };
         let step = Call::new(owned.arguments())
             .unwrap()
             .step(moment.wall, script.as_ref())

@@ -324,7 +324,7 @@ impl Cluster {
     }
 
     fn submit(&mut self, node: usize, operation: &Operation<'_>) -> Outcome {
-        let moment = Moment { wall: self.wall(node), dice: self.request_count };
+        let moment = Moment { wall: self.wall(node), seed: self.request_count };
         let token = self.next_token();
         self.step(node, |shard, now, output| {
             shard.execute(now, token, operation, Some(moment), output)

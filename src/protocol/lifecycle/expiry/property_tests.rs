@@ -124,8 +124,7 @@ fn run(cluster: &mut Cluster, steps: &[Step], with_faults: bool) -> Vec<Vec<Answ
             Step::DropMessages => cluster.drop_messages(),
             Step::Crash(node) => cluster.start(node),
             Step::Resync(node) => {
-                // `Rebuild` requests a resync.
-                cluster.handle(node, Input::Request(Token(0), Request::Rebuild));
+                cluster.handle(node, Input::Request(Token(0), Request::Resync));
             }
             Step::Retire(by, node) => {
                 let retire = Request::Retire { node: id(node) };

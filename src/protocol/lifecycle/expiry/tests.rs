@@ -15,7 +15,6 @@
 //! - `Cluster::cells` counts a node's cells, without those of reserved keys. A key with a TTL has two, its value and
 //!   its expiry time.
 //! - `Cluster::start` crashes a running node and restarts it from its journal. `set_cut` cuts or repairs a link.
-//! - `Request::Rebuild` starts a resync, and `is_filling` says whether one is running.
 //! - The grace period is shorter while a member is short of memory.
 
 use std::collections::BTreeSet;
@@ -279,10 +278,10 @@ fn ttl_set_during_a_resync_revives_nothing() {
             cluster.advance(Duration::from_millis(500));
         }
         assert_eq!(cluster.cells(0), 2, "the key has expired, and is not purged");
-        cluster.handle(1, Input::Request(Token(0), Request::Rebuild));
+        cluster.handle(1, Input::Request(Token(0), Request::Resync));
         cluster.hset(1, "key", "new");
         cluster.expire(1, "key", 500);
-        assert!(cluster.shard(1).is_filling());
+        assert!(cluster.shard(1).is_resyncing());
         cluster.advance(10 * SECOND);
         let visible = [0, 1].map(|node| cluster.hkeys(node, "key"));
         assert_eq!(visible, [bulk_array(&["new"]), bulk_array(&["new"])], "{is_purgeable}");
@@ -329,7 +328,7 @@ fn key_recreated_after_expiry_survives_a_resync() {
     cluster.execute(0, incr());
     cluster.advance(15 * SECOND);
     assert_eq!(cluster.execute(2, incr()), Answer::Integer(1));
-    cluster.handle(2, Input::Request(Token(0), Request::Rebuild));
+    cluster.handle(2, Input::Request(Token(0), Request::Resync));
     [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, false));
     cluster.advance(20 * SECOND);
     for node in 0..3 {

@@ -8,7 +8,7 @@
 //!   whose tombstone this node has collected, and would bring the deleted value back.
 //! - The roster has the peer's entry, with its current origin.
 //!
-//! So a node sends writes only to members. A node that requests a full copy (`Handshake::filling`) sends no data on
+//! So a node sends writes only to members. A node that requests a full copy (`Handshake::wants_full_copy`) sends no data on
 //! that link, and joins the copy with its own data (`join`). If each node lacks part of the other's horizon, each joins
 //! the other's data, and the node with the lower `Roster::rank` begins.
 //!
@@ -37,7 +37,7 @@ impl Roster {
     ) -> Clearance {
         match () {
             () if self.has_ended(peer, handshake.incarnation) => Clearance::Retired,
-            () if !peer_covers_horizon && !handshake.filling => Clearance::Behind,
+            () if !peer_covers_horizon && !handshake.wants_full_copy => Clearance::Behind,
             () if self.active_origin(peer) == Some(origin) => Clearance::Active,
             () => Clearance::Unknown,
         }
@@ -74,14 +74,14 @@ impl Roster {
             incarnation: state.config().incarnation,
             digest: Digest(state.vector().to_send()),
             lamport: state.lamport(),
-            filling: gossip.awaits_full_copy(state, peer),
+            wants_full_copy: gossip.awaits_full_copy(state, peer),
             rank: self.rank(state),
             entry: entry.map(|(dot, (stamp, cell))| Write::new(stamp, dot.seq, vec![cell])),
             // What this node knows of the peer: its origin with its clearance, and its highest incarnation number.
             you: origin.map(|origin| (origin, clearance)),
             yours: peer_incarnation,
             // Placeholders for the fields about the consistency mode.
-            knows: None,
+            group_info: None,
             direct: false,
             start: Start::Untold,
             asks: requests_reply,

@@ -40,7 +40,7 @@ pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
             Entry::Relax { .. } => summary = "end strong mode",
             // This entry changes nothing. A request for the current mode commits it only to check the quorum.
             Entry::Voters { wanted, before } if wanted == before => {}
-            Entry::Seats { .. } | Entry::Voters { .. } => summary = "change the voters",
+            Entry::ChangeVoters { .. } | Entry::Voters { .. } => summary = "change the voters",
             Entry::Adopt { .. } => summary = "adopt a late write",
             Entry::Rewind(_) => summary = "set the clock back",
         }

@@ -77,7 +77,9 @@ impl Narration {
                 match other {
                     Message::Credit { .. } => "{from} confirms a delta from {to}.",
                     Message::Decline { .. } => "{from} gets these writes from another peer.",
-                    Message::Greet(_) => "{from} tells {to} who it is, and which mode it is in.",
+                    Message::Handshake(_) => {
+                        "{from} tells {to} who it is, and which mode it is in."
+                    }
                     Message::Report { .. } => {
                         "{from} reports what it has stored, so that {to} can forget old deletes."
                     }
@@ -121,7 +123,7 @@ impl Narration {
                 );
                 return Self::new(Kind::Read, text);
             }
-            StrongMessage::Catch { .. } => {
+            StrongMessage::RequestState { .. } => {
                 (Kind::Digest, "{from} is too far behind, and asks {to} for its data.")
             }
             StrongMessage::Install(_) => {

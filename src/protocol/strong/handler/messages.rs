@@ -75,7 +75,7 @@ impl InputHandler<'_> {
             }
             // A voter that has fallen behind requests a state transfer. `held` is its version vector, and the reply is
             // an `Install`.
-            StrongMessage::Catch { held: Digest(held) } => self.log.receive_state_request(
+            StrongMessage::RequestState { held: Digest(held) } => self.log.receive_state_request(
                 self.state,
                 self.gossip.peers(),
                 self.hard_state,
@@ -163,7 +163,7 @@ impl InputHandler<'_> {
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         let action = ours.compare_voter_groups(&theirs, self.state.epoch());
         // `knows` is the peer's view of the voters and the ledger.
-        match handshake.knows.clone() {
+        match handshake.group_info.clone() {
             Some(group_info) => {
                 self.log.time.on_clock_report(self.state, self.hard_state, peer, group_info.wall);
                 group_info

@@ -39,7 +39,7 @@ impl InputHandler<'_> {
         handshake: &Handshake,
     ) {
         // The peer's view of the voters and of its generation.
-        let group_info = handshake.knows.as_deref();
+        let group_info = handshake.group_info.as_deref();
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         let (mut relation, superseded_by) =
             (ours.compare_generations(&theirs), ours.superseded_by(&theirs));
@@ -61,9 +61,8 @@ impl InputHandler<'_> {
             relation = Relation::Split;
             if !self.control.generations.is_foreign(peer) {
                 let (ours, theirs) = (ours.voters(), theirs.voters());
-                // This split is new, so report it. `Strangers` and `quarantined` are the released names of its event
-                // and its counter.
-                self.output.emit_strong(StrongEvent::Strangers { peer, ours, theirs });
+                // This split is new, so report it. It counts as a quarantine.
+                self.output.emit_strong(StrongEvent::SeparateCluster { peer, ours, theirs });
                 self.state.counters_mut().quarantined += 1;
                 // The peer may have seen only an earlier handshake. Send another, so that both sides know of the split.
                 self.effects.push(Effect::Handshake(peer));

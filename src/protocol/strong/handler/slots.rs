@@ -105,7 +105,7 @@ impl InputHandler<'_> {
                 let nodes = voters.iter().filter_map(|voter| self.hard_state.node_of(*voter));
                 // Emit the new voter set as an event. A linearizable read may be querying the voters, so ask the new
                 // ones too.
-                self.output.emit_strong(StrongEvent::Seated { nodes: nodes.collect() });
+                self.output.emit_strong(StrongEvent::VotersChanged { nodes: nodes.collect() });
                 self.with_requests(|requests, cx| requests.send_read_query(cx));
             }
         }

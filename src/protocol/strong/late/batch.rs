@@ -158,11 +158,11 @@ impl LateBatch {
             Some(Captured { vector: vector.to_send(), ..state.capture(with_horizon) });
     }
 
-    /// Encodes the batch as a call for the log. It needs no random seed (`dice`).
+    /// Encodes the batch as a call for the log. It needs no random seed.
     pub(super) fn to_call(&self, wall: WallTime) -> Call {
         let mut operation = vec![TAG];
         msgpack::append(&mut operation, self);
-        Call { in_order: true, ..Call::new(operation, Moment { wall, dice: 0 }) }
+        Call { in_order: true, ..Call::new(operation, Moment { wall, seed: 0 }) }
     }
 
     /// Returns `None` if the bytes are another kind of call, or a malformed batch.

@@ -2,7 +2,7 @@
 //!
 //! Such a voter stops *following* the log, and catches up in two stages:
 //! 1. It gets the log's writes by gossip, like a non-voter.
-//! 2. Once it lacks little, it sends `Catch`, short for "catch up", to another voter, the *donor*. The donor replies
+//! 2. Once it lacks little, it sends `RequestState` to another voter, the *donor*. The donor replies
 //!    with `Install`: the remaining cells, the ledger and the consensus library's state, all of one instant and in one
 //!    message. The receiver then has exactly the donor's state, and follows again.
 //!
@@ -210,7 +210,7 @@ impl Log {
         let is_fetching = gossip.progress().is_some() || now.since(waiting_since) < timeout / 2;
         if !is_fetching || gossip.missing_dot_count(state) == 0 {
             let held = Digest(state.vector().to_send());
-            self.send_message(state, donor, StrongMessage::Catch { held }, output);
+            self.send_message(state, donor, StrongMessage::RequestState { held }, output);
         }
         false
     }
@@ -260,7 +260,7 @@ impl Log {
         output.emit_strong(StrongEvent::CaughtUp { slot });
     }
 
-    /// At the donor: answers a `Catch` with an `Install`. It sends nothing unless this voter follows the log, has
+    /// At the donor: answers a `RequestState` with an `Install`. It sends nothing unless this voter follows the log, has
     /// applied all slots that the library has delivered, and the cells that the requester lacks fit into one message.
     pub(crate) fn receive_state_request(
         &mut self,

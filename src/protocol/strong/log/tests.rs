@@ -67,6 +67,6 @@ fn unreadable_records_halt_the_log_for_good() {
     let (mut log, state, mut hard_state) = start_sole_voter(records.clone());
     assert_eq!(log.records(), records);
     assert_eq!(log.propose(NOW, Vec::new()), Err(Refused::Stopped));
-    log.forget_voter(&state, &mut hard_state, StrongEvent::Unseated, &mut Output::default());
+    log.forget_voter(&state, &mut hard_state, StrongEvent::VoteGivenUp, &mut Output::default());
     assert!(log.halted().is_some());
 }

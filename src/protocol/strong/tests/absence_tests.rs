@@ -52,7 +52,7 @@ fn voter_count(fleet: &Fleet, machine: usize) -> usize {
 
 /// Whether a node has met a member with another log that cannot merge with its own.
 fn has_split_logs(fleet: &Fleet) -> bool {
-    fleet.cluster.events.iter().any(|(_, it)| matches!(it, StrongEvent::Strangers { .. }))
+    fleet.cluster.events.iter().any(|(_, it)| matches!(it, StrongEvent::SeparateCluster { .. }))
 }
 
 /// The first `away_count` machines are off while the others restart with the flag for strong mode. Machine 0 has a

@@ -442,7 +442,7 @@ impl Cluster {
     pub(super) fn submit(&mut self, node: usize, operation: &Operation<'_>) -> Token {
         let elapsed_millis = self.now.as_nanos() / 1_000_000;
         let wall = self.wall(node).max(WallTime(elapsed_millis));
-        self.submit_at(node, operation, Some(Moment { wall, dice: self.serial }))
+        self.submit_at(node, operation, Some(Moment { wall, seed: self.serial }))
     }
 
     fn submit_at(

@@ -16,8 +16,7 @@ impl Cluster {
         let (mut output, first) = (Output::default(), 1000 + self.serial);
         let context =
             Context { database: Database::try_from(database).unwrap(), ..Context::default() };
-        // `dice` is the seed of the commands' random choices.
-        let moment = Moment { wall: self.wall(node), dice: 1 };
+        let moment = Moment { wall: self.wall(node), seed: 1 };
         for (token, line) in (first..).zip(lines) {
             let owned: OwnedArguments = line.split('|').map(str::as_bytes).collect();
             let arguments = owned.arguments();

@@ -429,7 +429,7 @@ fn session_tokens_stay_valid_across_epochs() {
             for (key, dot) in written_dots.iter().filter(|(_, dot)| shard.holds(*dot)) {
                 let exists = shard.reader().contains(key.as_bytes(), WallTime(0));
                 // A replica that is resyncing may lack the key.
-                assert!(exists || shard.is_filling(), "{key} {dot:?} at {node}");
+                assert!(exists || shard.is_resyncing(), "{key} {dot:?} at {node}");
             }
         }
     };

@@ -39,12 +39,12 @@ fn two_strong_clusters_that_meet_stay_apart() {
                     && voters.iter().all(|it| is_in_first_half(it.node) == (node < 3))
             );
         }
-        // `Strangers` names a member of the other cluster, and the voters of both.
+        // `SeparateCluster` names a member of the other cluster, and the voters of both.
         for node in 0..6 {
             let reports_other_cluster = |(reporter, event): &(NodeId, StrongEvent)| {
                 let is_other = |peer: &NodeId| is_in_first_half(*peer) != (node < 3);
                 *reporter == Cluster::id(node)
-                    && matches!(event, StrongEvent::Strangers { peer, ours, theirs }
+                    && matches!(event, StrongEvent::SeparateCluster { peer, ours, theirs }
                         if is_other(peer)
                             && ours.len() == 3 && !ours.iter().any(is_other)
                             && theirs.len() == 3 && theirs.iter().all(is_other))

@@ -46,9 +46,8 @@ fn a_forwarded_write_does_not_overtake_the_handshake() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.bootstrap_group(Mode::Strong);
     cluster.converge();
-    // `Greet` is the handshake.
     cluster.network = Box::new(|from, _, envelope| match envelope.message {
-        Message::Greet(_) if from == 3 => TestDelivery::Held,
+        Message::Handshake(_) if from == 3 => TestDelivery::Held,
         _ => TestDelivery::Arrives,
     });
     cluster.restart(3);

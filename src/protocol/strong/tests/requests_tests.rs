@@ -28,7 +28,7 @@ fn a_large_slot_survives_a_restart() {
     for (token, key) in (0..).zip(&keys) {
         let (key, value) = (Argument(key.as_bytes()), Argument(b"v"));
         let operation = Operation::Text(Text::SetRange { key, offset: 60_000_000, value });
-        let moment = Moment { wall: WallTime(5), dice: 0 };
+        let moment = Moment { wall: WallTime(5), seed: 0 };
         shard.execute(cluster.now, Token(token), &operation, Some(moment), &mut output);
     }
     cluster.process_output(0, output);
@@ -196,7 +196,7 @@ fn a_pipelined_read_keeps_its_position() {
     assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     let voters = [0, 3].map(|node| cluster.shard(node).hard_state().voter.is_some());
     assert_eq!(voters, [true, false]);
-    let moment = Moment { wall: WallTime(5), dice: 0 };
+    let moment = Moment { wall: WallTime(5), seed: 0 };
     for node in [0, 3] {
         let mut output = Output::default();
         let shard = cluster.shards[node].as_mut().unwrap();
@@ -283,7 +283,7 @@ fn submit_pipelined_pushes(cluster: &mut Cluster, node: usize) -> Vec<Token> {
         let value = format!("{number:02}{value}");
         let elements = vec![Argument(value.as_bytes())];
         let operation = Operation::push(key.as_str().into(), elements, End::Right);
-        let moment = Moment { wall: WallTime(5), dice: 0 };
+        let moment = Moment { wall: WallTime(5), seed: 0 };
         shard.execute(cluster.now, *token, &operation, Some(moment), &mut output);
     }
     cluster.process_output(node, output);

@@ -1,11 +1,8 @@
 //! Tests of resyncs in both modes, during switches and across upgrades.
-//!
-//! Released names use other words for a resync: `Request::Rebuild` starts one, `is_filling` is true during one, and the
-//! counter `rebuilds` counts them.
 
 use super::operator_tests::Fleet;
 use super::*;
-use crate::protocol::lifecycle::rebuild::LONELY_MAX;
+use crate::protocol::lifecycle::resync::LONELY_MAX;
 use crate::protocol::wire::record::Append;
 
 /// All voters resync in turn, before any of them follows the log again. No voter is left to send a state transfer, yet
@@ -18,8 +15,8 @@ fn the_log_resumes_after_all_voters_resync() {
     // `Install` is a state transfer, which a voter needs to follow the log again.
     cluster.drop_messages(|_, _, message| matches!(message, StrongMessage::Install(_)));
     for node in 0..3 {
-        cluster.request(node, Request::Rebuild);
-        cluster.run_until("the resync ends", |cluster| !cluster.shard(node).is_filling());
+        cluster.request(node, Request::Resync);
+        cluster.run_until("the resync ends", |cluster| !cluster.shard(node).is_resyncing());
     }
     assert!(!cluster.has_following_voter());
     cluster.release_messages();
@@ -43,10 +40,10 @@ fn the_last_member_keeps_its_data_through_a_resync() {
         let node = Cluster::id(departing);
         let retired = cluster.request(remaining, Request::Retire { node });
         assert!(cluster.request_replies.contains_key(&retired));
-        cluster.request(remaining, Request::Rebuild);
+        cluster.request(remaining, Request::Resync);
         // A resync without any source ends after `LONELY_MAX`.
         cluster.advance(LONELY_MAX + Duration::from_secs(5));
-        assert!(!cluster.shard(remaining).is_filling(), "{mode}");
+        assert!(!cluster.shard(remaining).is_resyncing(), "{mode}");
         assert_eq!(cluster.read(remaining, "k").as_deref(), Some("v"), "{mode}");
     }
 }
@@ -59,13 +56,13 @@ fn writes_during_a_resync_survive_a_missed_switch() {
     cluster.write(1, "k", "1");
     cluster.converge();
     cluster.disconnect(0, 1);
-    cluster.request(0, Request::Rebuild);
+    cluster.request(0, Request::Resync);
     cluster.request(1, Request::Retire { node: Cluster::id(0) });
     assert_eq!(cluster.switch(1, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     cluster.submit_set(0, "k", "2");
     cluster.submit_set(0, "late", "2");
     cluster.connect(0, 1);
-    cluster.run_until("the resync ends", |cluster| !cluster.shard(0).is_filling());
+    cluster.run_until("the resync ends", |cluster| !cluster.shard(0).is_resyncing());
     cluster.converge_after(Duration::from_secs(2));
     ["k", "late"].into_iter().for_each(|key| cluster.assert_all_show_without_orphans(key, "2"));
 }
@@ -82,12 +79,12 @@ fn a_fenced_member_loses_nothing_in_a_resync() {
     cluster.write(0, "k", "v");
     let switch_token = cluster.request_switch(1, Mode::Strong);
     cluster.run_until("the fence", |cluster| cluster.shard(0).strong_view().is_fenced());
-    cluster.request(0, Request::Rebuild);
+    cluster.request(0, Request::Resync);
     cluster.advance(Duration::from_millis(500));
     assert!(cluster.shard(0).strong_view().is_fenced());
     cluster.release_messages();
     cluster.await_switch(switch_token);
-    cluster.run_until("the resync ends", |cluster| !cluster.shard(0).is_filling());
+    cluster.run_until("the resync ends", |cluster| !cluster.shard(0).is_resyncing());
     cluster.converge();
     cluster.assert_all_show_without_orphans("k", "v");
 }
@@ -170,10 +167,10 @@ fn a_member_that_resyncs_often_does_not_wait_longer() {
     let mut cluster = Cluster::new(3, default_config);
     cluster.write(0, "k", "v");
     for resyncs in 1..=20 {
-        cluster.request(2, Request::Rebuild);
+        cluster.request(2, Request::Resync);
         cluster.advance(Duration::from_secs(2));
         let shard = cluster.shard(2);
-        assert_eq!((shard.counters().rebuilds, shard.is_filling()), (resyncs, false));
+        assert_eq!((shard.counters().rebuilds, shard.is_resyncing()), (resyncs, false));
     }
 }
 

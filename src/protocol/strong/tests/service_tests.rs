@@ -98,7 +98,7 @@ fn cluster_waiting_for(wait: Wait) -> (Cluster, usize) {
         Wait::CatchUp => {
             lose_deltas(&mut cluster);
             // This starts a resync, which cannot finish.
-            cluster.request(WAITING_NODE, Request::Rebuild);
+            cluster.request(WAITING_NODE, Request::Resync);
         }
     }
     (cluster, WAITING_NODE)

@@ -5,7 +5,7 @@
 //! fetch all writes, and report `Drained`. Many tests stall a switch by delaying or losing those reports
 //! (`on_drained`).
 //!
-//! In a bootstrap, the *initiator* proposes the voters with `Found`. Members consent with `Founded`, and `Unfound`
+//! In a bootstrap, the *initiator* proposes the voters with `Bootstrap`. Members consent with `BootstrapConsent`, and `CancelBootstrap`
 //! cancels the proposal. `bootstrap_group` bootstraps by a switch to strong mode. With `Mode::Eventual` it then
 //! switches back, which leaves the cluster in epoch 2.
 
@@ -518,9 +518,9 @@ fn invalid_messages_are_ignored() {
         StrongMessage::Forward { calls: vec![(1, call.clone()), (1, call)], anew: false },
         StrongMessage::Fence { epoch: Epoch(9), members: vec![Cluster::id(0), Cluster::id(1)] },
         StrongMessage::Drain { epoch: Epoch(9), base: Digest(VersionVector::default()) },
-        StrongMessage::Seat { voter: Voter(5) },
-        StrongMessage::Founded { id: [9; 16] },
-        StrongMessage::Unfound { id: [9; 16] },
+        StrongMessage::AddVoter { voter: Voter(5) },
+        StrongMessage::BootstrapConsent { id: [9; 16] },
+        StrongMessage::CancelBootstrap { id: [9; 16] },
     ] {
         let envelope = cluster.shard(1).wrap(Message::Strong(Box::new(message)));
         cluster.handle(0, Input::Message(Cluster::id(1), envelope));
@@ -565,8 +565,8 @@ fn a_cancelled_bootstrap_does_not_block_the_next() {
     for next_requester in 0..3 {
         let mut cluster = Cluster::new(3, default_config);
         cluster.on_strong_messages(|_, to, message| match message {
-            StrongMessage::Found { .. } if to == 2 => TestDelivery::Lost,
-            StrongMessage::Unfound { .. } => TestDelivery::Lost,
+            StrongMessage::Bootstrap { .. } if to == 2 => TestDelivery::Lost,
+            StrongMessage::CancelBootstrap { .. } => TestDelivery::Lost,
             _ => TestDelivery::Arrives,
         });
         let refused = cluster.switch(0, Mode::Strong);
@@ -585,8 +585,8 @@ fn a_cancelled_bootstrap_does_not_block_the_next() {
 fn only_its_initiator_resumes_a_bootstrap() {
     let mut cluster = Cluster::new(4, default_config);
     cluster.on_strong_messages(|from, _, message| match message {
-        StrongMessage::Founded { .. } if from == 2 => TestDelivery::Lost,
-        StrongMessage::Unfound { .. } => TestDelivery::Lost,
+        StrongMessage::BootstrapConsent { .. } if from == 2 => TestDelivery::Lost,
+        StrongMessage::CancelBootstrap { .. } => TestDelivery::Lost,
         _ => TestDelivery::Arrives,
     });
     let refused = cluster.switch(0, Mode::Strong);
@@ -594,7 +594,7 @@ fn only_its_initiator_resumes_a_bootstrap() {
     // Lose the first proposal from node 3 to node 0.
     let mut has_lost_one = false;
     cluster.drop_messages(move |from, to, message| {
-        matches!(message, StrongMessage::Found { .. })
+        matches!(message, StrongMessage::Bootstrap { .. })
             && (from, to) == (3, 0)
             && !std::mem::replace(&mut has_lost_one, true)
     });
@@ -612,7 +612,7 @@ fn a_restarted_initiator_resumes_its_bootstrap() {
     for next_requester in 0..3 {
         let mut cluster = Cluster::new(3, default_config);
         cluster.drop_messages(|_, to, message| {
-            to == 2 && matches!(message, StrongMessage::Found { .. })
+            to == 2 && matches!(message, StrongMessage::Bootstrap { .. })
         });
         cluster.request_switch(0, Mode::Strong);
         cluster.advance(Duration::from_millis(100));

@@ -4,7 +4,7 @@
 //! fetches their data and begins that log. See `voters::voter_recovery`.
 
 use super::*;
-use crate::protocol::lifecycle::rebuild::LONELY_MAX;
+use crate::protocol::lifecycle::resync::LONELY_MAX;
 use crate::protocol::wire::event::Distrust;
 
 /// Starts two members, of which one votes, and writes some keys. Returns the cluster and the voter's index.
@@ -38,8 +38,8 @@ fn assert_recovered(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
 fn assert_recovered_allowing_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
     cluster.run_until("a voter", |cluster| cluster.has_following_voter());
     cluster.run_until("all members enter the new epoch", |cluster| {
-        // `is_filling` means that the shard is resyncing.
-        let has_entered = |shard: &Shard| shard.state().epoch() > old_epoch && !shard.is_filling();
+        let has_entered =
+            |shard: &Shard| shard.state().epoch() > old_epoch && !shard.is_resyncing();
         cluster.shards.iter().flatten().all(has_entered)
     });
     for node in 0..cluster.shards.len() {
@@ -112,7 +112,7 @@ fn the_only_voter_keeps_its_writes_through_a_resync() {
         let other = 1 - voter;
         // Drop the voter's gossip, so that only the voter holds the next writes.
         cluster.network = Box::new(move |from, _, envelope| match &envelope.message {
-            Message::Strong(_) | Message::Greet(_) => TestDelivery::Arrives,
+            Message::Strong(_) | Message::Handshake(_) => TestDelivery::Arrives,
             _ if from == voter => TestDelivery::Lost,
             _ => TestDelivery::Arrives,
         });
@@ -122,7 +122,7 @@ fn the_only_voter_keeps_its_writes_through_a_resync() {
         let before = latest_epoch(&cluster);
         cluster.step(voter, |shard, now, output| {
             shard.begin_resync(now, Distrust::Asked, None, output);
-            assert!(shard.is_filling());
+            assert!(shard.is_resyncing());
         });
         cluster.release_messages();
         assert_recovered(&mut cluster, mode, before);
@@ -182,9 +182,9 @@ fn recovery_needs_every_active_member() {
         cluster.advance(Duration::from_secs(20));
         let status = cluster.shard(voter).strong_status();
         assert_eq!(status.waiting_for, [Cluster::id(away)]);
-        // `Bereft` names the members that a voter recovery waits for.
+        // `RecoveryAwaits` names the members that a voter recovery waits for.
         let reports_absent_member = |(_, event): &(NodeId, StrongEvent)| {
-            *event == StrongEvent::Bereft { nodes: vec![Cluster::id(away)] }
+            *event == StrongEvent::RecoveryAwaits { nodes: vec![Cluster::id(away)] }
         };
         assert!(cluster.events.iter().any(reports_absent_member));
         assert!(cluster.shard(voter).strong_status().applied.is_none());
@@ -222,7 +222,7 @@ fn the_voter_keeps_its_writes_if_it_resyncs_while_a_member_is_down() {
         cluster.step(voter, |shard, now, output| {
             shard.begin_resync(now, Distrust::Asked, None, output)
         });
-        cluster.run_until("the resync ends", |cluster| !cluster.shard(voter).is_filling());
+        cluster.run_until("the resync ends", |cluster| !cluster.shard(voter).is_resyncing());
         assert_eq!(cluster.shard(voter).orphans().count(), 0);
         cluster.start(away);
         cluster.run_until("a voter", |cluster| cluster.has_following_voter());
@@ -269,7 +269,7 @@ fn recovery_survives_a_member_that_loses_its_disk_after_consenting() {
     cluster.disks[voter].clear();
     // Drop gossip to the initiator, so that it cannot fetch the members' data.
     cluster.network = Box::new(move |_, to, envelope| match &envelope.message {
-        Message::Strong(_) | Message::Greet(_) => TestDelivery::Arrives,
+        Message::Strong(_) | Message::Handshake(_) => TestDelivery::Arrives,
         _ if to == voter => TestDelivery::Lost,
         _ => TestDelivery::Arrives,
     });
@@ -337,9 +337,9 @@ fn a_member_that_knows_other_voters_rejects_the_new_group() {
         assert_eq!(cluster.read(node, "k").as_deref(), Some("acknowledged"));
         assert_eq!(cluster.shard(node).orphans().count(), 0);
     }
-    // `Strangers` reports members whose log cannot merge with the node's own.
+    // `SeparateCluster` reports members whose log cannot merge with the node's own.
     let reports_split =
-        |(_, event): &(NodeId, StrongEvent)| matches!(event, StrongEvent::Strangers { .. });
+        |(_, event): &(NodeId, StrongEvent)| matches!(event, StrongEvent::SeparateCluster { .. });
     assert!(cluster.events.iter().any(reports_split));
 }
 

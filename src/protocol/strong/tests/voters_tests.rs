@@ -1,8 +1,6 @@
 //! Tests adding, replacing and removing voters, and how a voter stores its consensus records.
 //!
-//! Several released names appear here. The log entry `Seats` changes the voter set, the message `Seat` asks to be added
-//! to it, and the event `Seated` reports a change. `Greet` is the handshake, `Core` a message of the consensus library,
-//! and `Install` a state transfer.
+//! `Core` is a message of the consensus library, and `Install` a state transfer.
 
 use crate::protocol::strong::event::StrongInput;
 use std::collections::BTreeMap;
@@ -29,7 +27,7 @@ fn propose_voter_change(
 ) {
     let (now, shard) = (cluster.now, cluster.shards[proposer].as_mut().unwrap());
     let after = shard.ledger().reconfigurations;
-    let entry = Entry::Seats { changes: vec![(voter, node)], after };
+    let entry = Entry::ChangeVoters { changes: vec![(voter, node)], after };
     assert!(shard.strong_mut().log.propose_entry(now, &entry));
     cluster.handle(proposer, Input::Wake(WallTime(0)));
 }
@@ -37,8 +35,8 @@ fn propose_voter_change(
 /// Returns the recipient and the voter set of each handshake in `output`.
 fn announced_voter_sets(output: &Output) -> Vec<(NodeId, BTreeMap<Voter, NodeId>)> {
     let announced = output.send.iter().filter_map(|send| match &send.envelope.message {
-        Message::Greet(handshake) => {
-            Some((send.to[0], handshake.knows.as_ref()?.ledger.as_ref()?.voter_set.clone()))
+        Message::Handshake(handshake) => {
+            Some((send.to[0], handshake.group_info.as_ref()?.ledger.as_ref()?.voter_set.clone()))
         }
         _ => None,
     });
@@ -59,8 +57,8 @@ fn handshakes_never_announce_a_half_applied_slot() {
     let (old, new, slot) = (ledger.voter_of(node).unwrap(), Voter(901), ledger.slot);
     let after = ledger.reconfigurations;
     let entries = [
-        Entry::Seats { changes: vec![(old, None)], after },
-        Entry::Seats { changes: vec![(new, Some(node))], after: after + 1 },
+        Entry::ChangeVoters { changes: vec![(old, None)], after },
+        Entry::ChangeVoters { changes: vec![(new, Some(node))], after: after + 1 },
     ];
     let entries = entries.iter().map(|entry| entry.encode().into()).collect();
     let mut output = Output::default();
@@ -82,7 +80,7 @@ fn handshakes_never_announce_a_half_applied_slot() {
     };
     shard.run_strong(
         now,
-        StrongInput::Message(from, StrongMessage::Seat { voter: new }),
+        StrongInput::Message(from, StrongMessage::AddVoter { voter: new }),
         &mut output,
     );
     assert_eq!(announced_voter_sets(&output), [(node, voter_set)]);
@@ -208,8 +206,9 @@ fn the_voter_set_does_not_flap_when_links_are_down() {
         cluster.advance(Duration::from_secs(60));
         cluster.events.clear();
         cluster.advance(Duration::from_secs(60));
-        let is_reconfiguration =
-            |(_, event): &&(NodeId, StrongEvent)| matches!(event, StrongEvent::Seated { .. });
+        let is_reconfiguration = |(_, event): &&(NodeId, StrongEvent)| {
+            matches!(event, StrongEvent::VotersChanged { .. })
+        };
         assert_eq!(
             cluster.events.iter().filter(is_reconfiguration).count(),
             0,
@@ -265,7 +264,7 @@ fn repeated_removal_proposals_remove_one_voter() {
     let (now, ledger) = (cluster.now, shard.ledger());
     let voters: Vec<Voter> = ledger.voter_set.keys().copied().collect();
     let (slot, after) = (ledger.slot, ledger.reconfigurations);
-    let removal = |voter: &Voter| Entry::Seats { changes: vec![(*voter, None)], after };
+    let removal = |voter: &Voter| Entry::ChangeVoters { changes: vec![(*voter, None)], after };
     let entries = voters[1..].iter().map(|voter| removal(voter).encode().into()).collect();
     shard.run_strong(now, StrongInput::Decided(slot, entries), &mut Output::default());
     assert_eq!(shard.ledger().voter_set.len(), 4);

@@ -12,9 +12,6 @@
 //! Suppose that B proposes a group, but C is still bound to an earlier proposal of A. C cannot withdraw that consent,
 //! so it sends it to A again, as a reminder. A then resumes its proposal, or repeats its cancellation, or sends a
 //! handshake if its log has begun.
-//!
-//! The messages keep their released names: `Found` proposes a group, `Founded` consents and `Unfound` cancels. The
-//! field `charter` is the group's `InitialConfig`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -64,7 +61,7 @@ impl Voters {
                     // This node has consented to another member's proposal, so it reminds that member.
                     return cx.defer(FollowUp::SendDurably(
                         node,
-                        StrongMessage::Founded { id: initial_config.id },
+                        StrongMessage::BootstrapConsent { id: initial_config.id },
                     ));
                 }
                 // Resume the proposal: this node made it before a restart, or its initiator is gone.
@@ -123,7 +120,7 @@ impl Voters {
             return cx.defer(FollowUp::FailSwitch(missing_consents));
         }
         for node in missing_consents {
-            cx.send(node, StrongMessage::Found { charter: initial_config.clone() });
+            cx.send(node, StrongMessage::Bootstrap { initial_config: initial_config.clone() });
         }
     }
 
@@ -166,7 +163,7 @@ impl Voters {
         let earlier_initiator =
             initiator_of(ours).filter(|node| proposed_id != id && *node != peer);
         for to in std::iter::once(peer).chain(earlier_initiator) {
-            cx.defer(FollowUp::SendDurably(to, StrongMessage::Founded { id }));
+            cx.defer(FollowUp::SendDurably(to, StrongMessage::BootstrapConsent { id }));
         }
     }
 
@@ -188,7 +185,7 @@ impl Voters {
             match (cx.hard_state.has_group(), is_own_consent) {
                 // The peer has missed that the log began, or that the proposal was cancelled.
                 (true, true) => return cx.emit(Effect::Handshake(peer)),
-                (false, false) => return cx.send(peer, StrongMessage::Unfound { id }),
+                (false, false) => return cx.send(peer, StrongMessage::CancelBootstrap { id }),
                 // This node made the proposal before a restart.
                 (false, true) => self.start_bootstrap(cx, &SwitchOrder::to(Mode::Strong)),
                 (true, false) => {}
@@ -257,7 +254,7 @@ pub(super) fn begin_group(cx: &mut Context<'_>, initial_config: &InitialConfig) 
     hard_state.begin_log(voter);
     cx.record_hard_state();
     cx.output.append.urgent = true;
-    cx.output.emit_strong(StrongEvent::Founded);
+    cx.output.emit_strong(StrongEvent::Bootstrapped);
 }
 
 /// Withdraws this node's own proposal and tells all peers, unless the log has begun.
@@ -270,7 +267,7 @@ fn cancel_bootstrap(cx: &mut Context<'_>, id: &[u8; 16]) {
         cx.record_hard_state();
         let peers: Vec<_> = cx.gossip.peers().ids().collect();
         for peer in peers {
-            cx.send(peer, StrongMessage::Unfound { id: *id });
+            cx.send(peer, StrongMessage::CancelBootstrap { id: *id });
         }
     }
 }

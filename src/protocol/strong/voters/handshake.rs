@@ -1,6 +1,6 @@
 //! Exchanges the voter set and the mode in handshakes.
 //!
-//! A *group* is one log with its voters, and is identified by its initial configuration. `Knows` is the part of a
+//! A *group* is one log with its voters, and is identified by its initial configuration. `GroupInfo` is the part of a
 //! handshake that describes the sender's group, and includes its ledger.
 //!
 //! Non-voters and returning members learn the cluster's epoch from that ledger. A voter that follows the log, which
@@ -21,7 +21,7 @@ use crate::protocol::strong::context::{Context, FollowUp, View};
 use crate::protocol::strong::group::Group;
 use crate::protocol::strong::history::GroupAction;
 use crate::protocol::wire::ledger::{Ledger, Phase, Voter};
-use crate::protocol::wire::strong_message::{Knows, StrongEvent};
+use crate::protocol::wire::strong_message::{GroupInfo, StrongEvent};
 
 /// The consensus library puts a change of the voters into effect this many slots after the change was decided.
 const VOTER_CHANGE_DELAY_SLOTS: u64 = 64;
@@ -36,10 +36,10 @@ impl Voters {
         cx: &mut Context<'_>,
         peer: NodeId,
         epoch: Epoch,
-        group_info: Knows,
+        group_info: GroupInfo,
         action: Option<GroupAction>,
     ) {
-        let Knows {
+        let GroupInfo {
             initial_config,
             ledger,
             last_seen,
@@ -59,9 +59,9 @@ impl Voters {
         match action {
             Some(GroupAction::AdoptSuccessor) => {
                 // The only voter of this node's group has lost its records, and has begun a new group in its place. The
-                // event `Unseated` reports that this node gives up its voter id.
+                // event `VoteGivenUp` reports that this node gives up its voter id.
                 if cx.hard_state.voter.is_some() {
-                    cx.forget_voter(StrongEvent::Unseated);
+                    cx.forget_voter(StrongEvent::VoteGivenUp);
                 }
                 cx.hard_state.ledger.voter_set.clear();
             }
@@ -100,7 +100,7 @@ impl Voters {
             Some(voter)
                 if !their_settled_voters.is_empty() && !their_settled_voters.contains(&voter) =>
             {
-                cx.forget_voter(StrongEvent::Unseated);
+                cx.forget_voter(StrongEvent::VoteGivenUp);
             }
             // The peer is so far ahead that the removal may already be in effect, and then this voter gets no further
             // slots. It keeps its id, because the new voters may still need its records of old slots. But it stops
@@ -126,7 +126,7 @@ impl Voters {
 }
 
 /// Returns the group, the ledger and the time to send in a handshake with `peer`.
-pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Box<Knows> {
+pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Box<GroupInfo> {
     let initial_config = view.hard_state.initial_config.clone();
     let lineage = view.hard_state.lineage.clone();
     let ledger = &view.hard_state.ledger;
@@ -152,7 +152,7 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Box<Knows> {
     let (wall, primary) = (view.state.wall(), view.log.named_primary(view.hard_state));
     let settled = settled_voters(view);
     let lost_vote = view.lost_voter_id();
-    Box::new(Knows {
+    Box::new(GroupInfo {
         initial_config,
         ledger,
         last_seen,

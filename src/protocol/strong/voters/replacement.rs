@@ -80,7 +80,7 @@ impl Voters {
     /// Drops this member's vote and its state of the log, before it enters another group.
     pub(super) fn leave_group(&mut self, cx: &mut Context<'_>) {
         if cx.hard_state.voter.is_some() {
-            cx.forget_voter(StrongEvent::Unseated);
+            cx.forget_voter(StrongEvent::VoteGivenUp);
         }
         self.reset();
         cx.log.reset();

@@ -147,13 +147,13 @@ impl Voters {
         }
     }
 
-    /// Emits the event `Bereft` with the members that the recovery waits for, if they have changed.
+    /// Emits the event `RecoveryAwaits` with the members that the recovery waits for, if they have changed.
     fn report_blockers(&mut self, cx: &mut Context<'_>) {
         let nodes = self.recovery_waits_for(cx.view());
         if self.reported_blockers != nodes {
             self.reported_blockers.clone_from(&nodes);
             if !nodes.is_empty() {
-                cx.output.emit_strong(StrongEvent::Bereft { nodes });
+                cx.output.emit_strong(StrongEvent::RecoveryAwaits { nodes });
             }
         }
     }
@@ -184,7 +184,7 @@ impl Voters {
         }
         // Give up the old voter id for good, if this node still has it.
         if cx.hard_state.voter.is_some() {
-            cx.forget_voter(StrongEvent::Unseated);
+            cx.forget_voter(StrongEvent::VoteGivenUp);
         }
         cx.fence(epoch, &members);
         let proposal = Proposal { number: cx.state.rng().u64(..), group, after, epoch, members };
@@ -290,7 +290,7 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
         return cx.emit(Effect::RequestHandshake(peer));
     }
     if hard_state.voter.is_some() {
-        cx.forget_voter(StrongEvent::Unseated);
+        cx.forget_voter(StrongEvent::VoteGivenUp);
     }
     cx.fence(proposal.epoch, &proposal.members);
     let (number, held, lamport) =

@@ -1,12 +1,12 @@
 //! Adds, replaces and removes voters.
 //!
 //! The voters are listed twice: in the ledger, and in the consensus library's configuration. A change therefore has two
-//! steps. A log entry (`Entry::Seats`) changes the ledger and names the new voter's node, so that every voter can send
+//! steps. A log entry (`Entry::ChangeVoters`) changes the ledger and names the new voter's node, so that every voter can send
 //! to it. Then the library is reconfigured to match. One change runs at a time, so the old and new majorities
 //! intersect.
 //!
 //! There is a *vacancy* if the set is smaller than it could be with the members that are up. A non-voter that sees one
-//! draws a voter id, and asks the voters to add it (`StrongMessage::Seat`). Members that joined the cluster earlier are
+//! draws a voter id, and asks the voters to add it (`StrongMessage::AddVoter`). Members that joined the cluster earlier are
 //! *senior*, and may ask first.
 //!
 //! One voter, the *manager*, reconfigures the library, removes surplus voters and replaces unreachable ones. It
@@ -227,10 +227,10 @@ impl Voters {
         Self::ask_to_vote(cx);
     }
 
-    /// Gives up this member's voter id (the event `Unseated`), once the voters no longer need its records.
+    /// Gives up this member's voter id (the event `VoteGivenUp`), once the voters no longer need its records.
     fn release_voter_id(cx: &mut Context<'_>) {
         match cx.log.group().map(Group::is_needed) {
-            Some(false) => cx.forget_voter(StrongEvent::Unseated),
+            Some(false) => cx.forget_voter(StrongEvent::VoteGivenUp),
             // Voters send no log messages to a non-voter. So ask them for handshakes, which are this member's only way
             // to learn that its records are no longer needed.
             Some(true) => {
@@ -264,7 +264,7 @@ impl Voters {
             .collect();
         // Usually only the manager acts on the request. This member cannot tell which voter that is, so it asks all.
         for node in others {
-            cx.defer(FollowUp::SendDurably(node, StrongMessage::Seat { voter }));
+            cx.defer(FollowUp::SendDurably(node, StrongMessage::AddVoter { voter }));
         }
     }
 
@@ -591,7 +591,7 @@ pub(crate) fn down_voters_if_vote_is_critical(view: View<'_>) -> Vec<NodeId> {
 /// Proposes changes of the voter set. They are ignored if another change is decided first.
 pub(super) fn propose_voter_changes(cx: &mut Context<'_>, changes: Vec<(Voter, Option<NodeId>)>) {
     let reconfigurations_before = cx.hard_state.ledger.reconfigurations;
-    cx.log.propose_entry(cx.now, &Entry::Seats { changes, after: reconfigurations_before });
+    cx.log.propose_entry(cx.now, &Entry::ChangeVoters { changes, after: reconfigurations_before });
 }
 
 /// Returns the voter to remove from a set that is larger than requested, or has an even size. The extra voter slows

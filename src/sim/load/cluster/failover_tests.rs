@@ -39,7 +39,7 @@ impl Cluster {
     }
 }
 
-fn fail_over(case: &Case) -> Result<(), Fault> {
+fn fail_over(case: &Case) -> Result<(), Violation> {
     // Without shards, one more node is no voter.
     let nodes = case.voters + usize::from(!case.has_shards);
     let mut conditions = Conditions::new(nodes, Profile::builtin("lan").unwrap());
@@ -96,7 +96,7 @@ fn the_role_passes_to_a_reachable_voter_whichever_minority_is_gone() {
             seed += 1;
             let pause = [50, 2_000, 200][seed as usize % 3] * MS;
             let case = Case { seed, voters: 5, has_shards, lost: lost.clone(), far, pause };
-            fail_over(&case).unwrap_or_else(|fault| panic!("{case:?}: {fault}"));
+            fail_over(&case).unwrap_or_else(|violation| panic!("{case:?}: {violation}"));
         }
     }
 }
@@ -105,7 +105,7 @@ fn the_role_passes_to_a_reachable_voter_whichever_minority_is_gone() {
 /// its former vote answers nothing.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_primary_that_returns_empty_is_replaced() -> Result<(), Fault> {
+fn a_primary_that_returns_empty_is_replaced() -> Result<(), Violation> {
     for (seed, has_shards) in (0..8).zip([false, true].into_iter().cycle()) {
         let mut conditions = Conditions::new(3, Profile::builtin("lan").unwrap());
         (conditions.seed, conditions.layout) =
@@ -138,7 +138,7 @@ fn fail_over_at_random(seed: u64) {
     backups.truncate(voters / 2 - 1);
     let pause = [10, 50, 2_000][rng.usize(..3)] * MS;
     let case = Case { seed, voters, has_shards: rng.bool(), lost: backups, far, pause };
-    fail_over(&case).unwrap_or_else(|fault| panic!("{case:?}: {fault}"));
+    fail_over(&case).unwrap_or_else(|violation| panic!("{case:?}: {violation}"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Checks that acknowledged writes keep enough copies when a replica is deleted, and that only the operator removes
 //! nodes from the placement table. Also marks the writes whose last copy a crash has lost.
 
-use super::Violation;
+use super::Finding;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::Table;
 use crate::protocol::model::id::ShardId;
@@ -26,7 +26,7 @@ pub(in crate::sim::partitioned) fn check_deletion(
     replica: &Shard,
     required_vector: &VersionVector,
     records: &[Record],
-) -> Result<(), Violation> {
+) -> Result<(), Finding> {
     let (shard_id, deleting_node) = (replica.config().shard, replica.config().node);
     let fail = |what: String| Err(("copies", format!("shard {shard_id} was deleted {what}")));
     if replica.orphans().next().is_some() {
@@ -42,8 +42,8 @@ pub(in crate::sim::partitioned) fn check_deletion(
     for node in serving.into_iter().filter(|node| !world.is_gone(*node)) {
         // This is the replica that `node` would recover from its disk.
         let copy = world.durable_copy(node, shard_id);
-        // Skip a resyncing replica (`is_filling`). It has set its cells aside, so its vector does not include them.
-        if copy.as_ref().is_some_and(Shard::is_filling) {
+        // Skip a resyncing replica. It has set its cells aside, so its vector does not include them.
+        if copy.as_ref().is_some_and(Shard::is_resyncing) {
             continue;
         }
         let is_missing = |write: &&Record| {
@@ -95,7 +95,7 @@ pub(in crate::sim::partitioned) fn check_dropped_nodes(
     before: &Table,
     after: &Table,
     operator: &Operator,
-) -> Result<(), Violation> {
+) -> Result<(), Finding> {
     let removed = before.nodes.keys().filter(|node| !after.nodes.contains_key(node));
     match removed.map(|node| index_of(*node)).find(|node| !operator.dismissed.contains(node)) {
         Some(node) => Err(("suspicion", format!("n{} was removed from the table", node + 1))),

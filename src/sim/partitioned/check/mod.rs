@@ -32,4 +32,4 @@ pub(super) mod rest;
 pub(super) mod status;
 
 /// The name of the checker that failed, and a description of the failure.
-pub(super) type Violation = (&'static str, String);
+pub(super) type Finding = (&'static str, String);

@@ -1,8 +1,8 @@
 //! Checks a partitioned cluster's final data against the acknowledged writes.
 //!
-//! A `Violation` begins with the name of the checker that failed, such as "kept". `mod.rs` lists these names.
+//! A `Finding` begins with the name of the checker that failed, such as "kept". `mod.rs` lists these names.
 
-use super::Violation;
+use super::Finding;
 use crate::sim::linearizable::{Action, Answer};
 use crate::sim::partitioned::clients::{COUNTER, DELETE_ONLY};
 use crate::sim::records::{ExcusedWrites, Record, by_key};
@@ -18,7 +18,7 @@ pub(in crate::sim::partitioned) fn check(
     records: &[Record],
     first_final_read: usize,
     orphans: &ExcusedWrites,
-) -> Result<(), Violation> {
+) -> Result<(), Finding> {
     let keys = by_key(&records[..first_final_read]);
     // Counters come last, because the failure of any other key is more useful: it names the lost write.
     let mut reads: Vec<_> = records[first_final_read..].iter().collect();
@@ -43,7 +43,7 @@ fn check_counter(
     shown: Option<&str>,
     history: &[&Record],
     orphans: &ExcusedWrites,
-) -> Result<(), Violation> {
+) -> Result<(), Finding> {
     let increments = || history.iter().filter(|it| it.operation.action != Action::Read);
     let least = increments().filter(|it| must_survive(it, orphans)).count();
     let most = increments().filter(|it| it.is_acknowledged() || it.is_unknown()).count();
@@ -59,7 +59,7 @@ fn check_register(
     shown: Option<&str>,
     history: &[&Record],
     orphans: &ExcusedWrites,
-) -> Result<(), Violation> {
+) -> Result<(), Finding> {
     let stamp = |record: &Record| record.written.map(|(stamp, _)| stamp);
     let surviving_writes = || history.iter().filter(|it| must_survive(it, orphans));
     // Nothing sets a `DELETE_ONLY` key again, so it must stay absent after a successful delete.

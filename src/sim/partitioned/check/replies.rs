@@ -1,6 +1,6 @@
 //! Checks the replies that the clients of a partitioned cluster got during a run.
 
-use super::Violation;
+use super::Finding;
 use crate::sim::linearizable::Budget;
 use crate::sim::partitioned::clients::{OWN, READ_ONLY};
 use crate::sim::partitioned::script::Script;
@@ -15,7 +15,7 @@ const SEARCH_BUDGET: Budget = Budget { steps: 50_000 };
 pub(in crate::sim::partitioned) fn check(
     script: &Script,
     records: &Records,
-) -> Result<(), Violation> {
+) -> Result<(), Finding> {
     if script.is_fault_free()
         && let Some(failed) = records.all.iter().find(|record| record.error.is_some())
     {
@@ -42,7 +42,7 @@ pub(in crate::sim::partitioned) fn check(
 }
 
 /// Checks that every successful read of a key that was set once returns that value.
-fn check_never_nil(records: &[&Record]) -> Result<(), Violation> {
+fn check_never_nil(records: &[&Record]) -> Result<(), Finding> {
     let stored = records.iter().find_map(|record| record.stored_value()).flatten();
     match records
         .iter()
@@ -55,7 +55,7 @@ fn check_never_nil(records: &[&Record]) -> Result<(), Violation> {
 
 /// Checks that a read returns the preceding write of its pipeline, and no later write. A write with an unknown outcome
 /// may take effect at any later time.
-fn check_pipeline_order(records: &[&Record]) -> Result<(), Violation> {
+fn check_pipeline_order(records: &[&Record]) -> Result<(), Finding> {
     for (index, read) in records.iter().enumerate() {
         let Some(returned) = read.read_value() else { continue };
         let (before, after) = records.split_at(index);
@@ -76,7 +76,7 @@ fn check_pipeline_order(records: &[&Record]) -> Result<(), Violation> {
 }
 
 /// Checks that each read of a key with a single client returns that client's last write.
-fn check_reads_own_writes(records: &[&Record]) -> Result<(), Violation> {
+fn check_reads_own_writes(records: &[&Record]) -> Result<(), Finding> {
     let mut last_write: Option<&Record> = None;
     // A client whose node leaves gets no reply to its last pipeline, so stop there.
     for record in records.iter().copied().take_while(|record| record.is_acknowledged()) {

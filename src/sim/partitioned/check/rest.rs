@@ -101,7 +101,7 @@ fn check_replicas(
         };
         let status = shard.strong_status();
         ensure(status.mode == mode && !status.switching, "is not in the table's mode")?;
-        let is_resyncing = shard.is_filling();
+        let is_resyncing = shard.is_resyncing();
         ensure(!is_resyncing, "resyncs")?;
         let mut active = shard.members().filter(|(_, member)| member.state == State::Active);
         ensure(active.all(|(node, _)| members.contains(&node)), "lists a former member")?;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Violation;
+use super::Finding;
 use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::report::{NodeReport, ReplicaReport, Reports};
@@ -43,7 +43,7 @@ impl StatusChecker {
         &mut self,
         world: &World,
         observer: usize,
-    ) -> Result<(), Violation> {
+    ) -> Result<(), Finding> {
         let Some((overview, reports)) = collect_status(world, observer) else { return Ok(()) };
         if is_at_rest(&overview, &reports) {
             for (id, placement) in overview.table().placements() {
@@ -118,7 +118,7 @@ pub(in crate::sim::partitioned) fn collect_status(
     Some((overview, reports))
 }
 
-/// Checks that a shard has `copies_wanted` copies, not counting resyncing ones (`is_filling`), and enough voters.
+/// Checks that a shard has `copies_wanted` copies, not counting resyncing ones, and enough voters.
 fn check_redundancy(
     world: &World,
     copies_wanted: usize,
@@ -127,7 +127,7 @@ fn check_redundancy(
 ) -> Result<(), String> {
     let replica = |node: NodeId| world.host(index_of(node))?.shard(id);
     let copies: Vec<&Shard> =
-        placement.serving().filter_map(replica).filter(|shard| !shard.is_filling()).collect();
+        placement.serving().filter_map(replica).filter(|shard| !shard.is_resyncing()).collect();
     if copies.len() < copies_wanted {
         return Err(format!("has {} of {copies_wanted} copies", copies.len()));
     }

@@ -23,13 +23,12 @@ pub(super) fn order(order: OperatorOrder) -> String {
 pub(super) fn events(world: &World) -> Vec<String> {
     let line = |(event, (observer, shard)): (&Event, &(usize, ShardId))| {
         let what = match event {
-            // `Enrolled` is a new roster entry, `Renewed` a new origin, and `Rebuilding` and `Rebuilt` the start and
-            // end of a resync.
+            // `Enrolled` is a new roster entry, and `Renewed` a new origin.
             Event::Enrolled { node, state, .. } => {
                 format!("lists {} as {state:?}", node_name(*node))
             }
             Event::Strong(event) => format!("{event:?}"),
-            Event::Renewed { .. } | Event::Rebuilding { .. } | Event::Rebuilt { .. } => {
+            Event::Renewed { .. } | Event::FullCopyRequested { .. } | Event::Joined { .. } => {
                 format!("{event:?}")
             }
             _ => return None,

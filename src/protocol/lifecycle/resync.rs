@@ -192,8 +192,7 @@ impl Resync {
             {
                 gossip.set_full_copy_source(None);
                 (running.preferred_source, running.sourceless_since) = (None, now);
-                // `Refilling` reports that the resync continues with another peer.
-                output.events.push(Event::Refilling);
+                output.events.push(Event::SourceAbandoned);
             }
             // If the preferred peer is linked and not resyncing, choose no other for up to `PATIENCE`, even if it
             // cannot supply a copy yet. Another peer may be as empty as this node.
