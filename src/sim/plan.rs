@@ -235,7 +235,7 @@ pub enum Act {
     /// Makes a node begin to leave the cluster permanently.
     Leave(usize),
     /// Completes a `Leave`: the node shuts down, or cancels its departure if its vote is still needed.
-    Go(usize),
+    FinishLeave(usize),
     /// Makes a node resync: it fetches a peer's full copy and joins it with its own data.
     Resync(usize),
     /// Delivers a delayed write to a node. It is the only write of an origin that has long been gone.

@@ -4,9 +4,7 @@
 //! `n1`, `n2`, …, and the origin of a node's second incarnation is `n2/2`. A wake-up that sends no message and emits no
 //! protocol event is left out.
 //!
-//! A `Happening` is an event of the simulation, and an `Act` is a fault or command from the run's plan. Many variants
-//! have short public names that cannot change, such as `Act::Go`. The text that each match arm prints says what its
-//! variant means.
+//! A `Happening` is an event of the simulation, and an `Act` is a fault or command from the run's plan.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -441,7 +439,7 @@ fn describe_act(world: &World, act: &Act) -> String {
         Act::BringBack(node) => format!("the disk of n{} is replaced by the copy", node + 1),
         Act::Retire { node, member } => format!("n{} is to retire n{}", node + 1, member + 1),
         Act::Leave(node) => format!("n{} is to leave", node + 1),
-        Act::Go(node) => format!("n{} goes, or stays if its vote is needed", node + 1),
+        Act::FinishLeave(node) => format!("n{} goes, or stays if its vote is needed", node + 1),
         Act::Resync(node) => format!("n{} is told to resync", node + 1),
         Act::Tell { node, counter, value } => {
             let value = value.escape_ascii();

@@ -93,7 +93,7 @@ impl Act {
             | Self::BringBack(node)
             | Self::Wipe(node)
             | Self::Leave(node)
-            | Self::Go(node)
+            | Self::FinishLeave(node)
             | Self::Resync(node)
             | Self::Tell { node, .. } => rotate(node),
             Self::Heal | Self::FaultsEnd => {}

@@ -577,7 +577,10 @@ impl World {
                 self.pass_or_queue(Happening::Requests { node: *node, requests })
             }
             // A paused node cannot take an operator's command, so the command is dropped.
-            Act::Retire { node, .. } | Act::Resync(node) | Act::Leave(node) | Act::Go(node)
+            Act::Retire { node, .. }
+            | Act::Resync(node)
+            | Act::Leave(node)
+            | Act::FinishLeave(node)
                 if self.nodes[*node].is_paused =>
             {
                 None
@@ -664,14 +667,14 @@ impl World {
                 context.host.is_leaving = true;
                 context.request_without_reply(Request::Leave);
             }),
-            // `Go` completes a `Leave`. If the log still needs the node's vote, the node stays instead.
-            Act::Go(node) if self.shard(node).is_some_and(Shard::has_vote) => {
+            // `FinishLeave` completes a `Leave`. If the log still needs the node's vote, the node stays instead.
+            Act::FinishLeave(node) if self.shard(node).is_some_and(Shard::has_vote) => {
                 self.with_host(node, |context| {
                     context.host.is_leaving = false;
                     context.request_without_reply(Request::Stay);
                 });
             }
-            Act::Go(node) => self.shut_down(node),
+            Act::FinishLeave(node) => self.shut_down(node),
             Act::Resync(node) => {
                 self.with_host(node, |context| context.request_without_reply(Request::Resync))
             }

@@ -1,7 +1,6 @@
 //! `GET /metrics`: the status and the latency histograms, as Prometheus text or OpenMetrics.
 //!
-//! A metric is named after its field in the status, with the unit last. Released names and labels do not change, so
-//! some keep an old word; the help text has the plain meaning.
+//! A metric is named after its field in the status, with the unit last. The help text says what it means.
 
 mod format;
 

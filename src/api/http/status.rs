@@ -11,7 +11,7 @@ use crate::server::admin::diagnosis::{self, DiagnosisStatus};
 use crate::server::admin::holding::{self, Holding};
 use crate::server::{Layout, Node, Status, WireStatus};
 
-/// The body of `/status`. The released [`Status`] is exhaustive and cannot gain fields, so newer fields are added here.
+/// The body of `/status`. It adds the diagnosis and details for operators to the node's [`Status`].
 #[derive(serde::Serialize)]
 struct FullStatus {
     /// The diagnosis: whether the node serves, and what to do.

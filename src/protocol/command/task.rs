@@ -1,7 +1,7 @@
 //! Tasks: the requests that a shard executes, and their encoding in the log and between nodes.
 //!
 //! A [`Task`] is a `Step`, which says what to do, with the `Context` of the client's connection. The common commands
-//! are parsed into an [`Operation`], a released type that cannot gain variants. So `Step` wraps it, and adds scripts,
+//! are parsed into an [`Operation`]. `Step` wraps it, and adds scripts,
 //! internal work, and the [`direct`](super::direct) commands, which are executed from their raw arguments. The rules of
 //! [`operation`](super::operation) hold for all of them: above all, every voter that executes a task must write the
 //! same data.

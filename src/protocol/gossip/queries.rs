@@ -1,7 +1,7 @@
 //! Asks a peer whether it holds a write, and answers such queries.
 //!
-//! A peer answers at once. If it lacks the write, it answers again when the write arrives. Earlier releases neither
-//! send that second answer nor act on it. Every answer also summarizes the peer's data, so a query without a dot asks
+//! A peer answers at once. If it lacks the write, it answers again when the write arrives.
+//! Every answer also summarizes the peer's data, so a query without a dot asks
 //! only for that summary. A query's id is a random `RoundId`.
 
 use std::collections::VecDeque;

@@ -69,8 +69,7 @@ impl Control {
             StrongMessage::Switched { id, outcome } => {
                 switch.receive_switched(cx, peer, id, outcome)
             }
-            // Only earlier releases send `Offer` and `Decided`, with which a non-voter offers its orphans to the log.
-            // This release ignores them, so the sender keeps its orphans until an operator deals with them.
+            // The log and the requests handle the other messages.
             _ => {}
         }
     }

@@ -20,7 +20,7 @@ pub enum Posture {
     Forward,
 }
 
-/// [`Posture`] exists only for the released API.
+/// [`Posture`] is the state without its reason, as `INFO` and `/status` print it.
 impl From<ServiceState> for Posture {
     fn from(service: ServiceState) -> Self {
         match service {

@@ -15,18 +15,17 @@ use serde::{Deserialize, Serialize};
 use super::chunk::Chunk;
 use super::ledger::{Call, InitialConfig, Ledger, Voter};
 use super::lineage::Lineage;
-use super::orphan::Orphan;
 use super::relayed::Relayed;
 use super::switch::{SwitchOrder, Switched};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::stamp::{Dot, Epoch, Lamport};
+use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Fingerprint;
 
-/// The approximate encoded size of a node id or a dot.
+/// The approximate encoded size of a node id.
 const ID_BYTES: usize = 20;
 
 /// The approximate encoded size of a `Fence` or `Succeed`, excluding its members.
@@ -194,16 +193,6 @@ pub enum StrongMessage {
         /// The new voter id.
         voter: Voter,
     },
-    /// Sent only by earlier releases, in which a non-voter offers orphans to the log. This release ignores it.
-    Offer {
-        /// The orphans.
-        orphans: Vec<Orphan>,
-    },
-    /// Sent only by earlier releases, in answer to `Offer`. This release ignores it.
-    Decided {
-        /// Each orphan's dot, and whether the log applied it.
-        orphans: Vec<(Dot, bool)>,
-    },
 }
 
 impl StrongMessage {
@@ -225,8 +214,6 @@ impl StrongMessage {
             Self::Forwarded { outcomes } => {
                 outcomes.iter().map(|(_, outcome)| outcome.bytes()).sum()
             }
-            Self::Offer { orphans } => orphans.iter().map(Orphan::bytes).sum(),
-            Self::Decided { orphans } => ID_BYTES * orphans.len(),
             Self::Bootstrap { .. }
             | Self::BootstrapConsent { .. }
             | Self::Applied { .. }
@@ -252,7 +239,6 @@ impl fmt::Display for StrongMessage {
             ),
             Self::Forward { calls, .. } => write!(f, "{} operations for a voter", calls.len()),
             Self::Forwarded { outcomes } => write!(f, "outcomes of {} operations", outcomes.len()),
-            Self::Offer { orphans } => write!(f, "{} orphans for the log", orphans.len()),
             Self::Install(_) => f.write_str("a voter's state"),
             message => write!(f, "{message:?}"),
         }

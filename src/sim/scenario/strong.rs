@@ -6,7 +6,7 @@
 //!
 //! A scenario's `draw` function builds one random plan. Some of a plan's acts have short names: `Ask` sends a client's
 //! requests, `Wipe` empties a disk, `BringBack` replaces a disk by an earlier `Copy`, and
-//! `Go` stops a node after its `Leave`.
+//! `FinishLeave` stops a node after its `Leave`.
 
 use std::time::Duration;
 
@@ -397,7 +397,7 @@ fn log_grows(builder: &mut PlanBuilder) {
     for node in others.into_iter().skip(1) {
         builder.act(at, Act::Leave(node));
         at += MS * builder.rng.u32(2_000..5_000);
-        builder.act(at, Act::Go(node));
+        builder.act(at, Act::FinishLeave(node));
         at += 1_000 * MS;
     }
     builder.plan.faults_end = at + MS;
@@ -567,7 +567,7 @@ fn toggle_brief(builder: &mut PlanBuilder) {
     builder.make_load_bursty();
     let times = builder.rng.usize(1..4);
     builder.add_switches(times);
-    // Pauses and departures are not mixed: a paused node would miss `Act::Go`, and never finish leaving.
+    // Pauses and departures are not mixed: a paused node would miss `Act::FinishLeave`, and never finish leaving.
     let allows_departures = builder.rng.bool();
     for _ in 0..builder.rng.usize(1..4) {
         // 0 to 3 are the kinds of `add_common_fault`.
@@ -637,7 +637,7 @@ impl PlanBuilder {
     /// Makes a random member leave the cluster.
     fn add_departure(&mut self) {
         let (at, node) = (self.random_time(), self.any_node());
-        self.add_outage(at, Act::Leave(node), Act::Go(node), 10..2_000);
+        self.add_outage(at, Act::Leave(node), Act::FinishLeave(node), 10..2_000);
     }
 
     /// Extends `faults_end` past the last act, so that all acts precede the final checks.

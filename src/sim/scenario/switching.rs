@@ -359,7 +359,7 @@ fn members(builder: &mut PlanBuilder) {
         builder.add_trigger(
             step,
             Whom::Member,
-            vec![(leave_at, Act::Leave(0)), (stop_at, Act::Go(0))],
+            vec![(leave_at, Act::Leave(0)), (stop_at, Act::FinishLeave(0))],
         );
     }
     builder.add_more_switches();

@@ -1,7 +1,7 @@
 //! *Direct* commands, which the executing replica parses from their raw arguments.
 //!
-//! Other commands on keys are first parsed into an `Operation`, but that enum is part of the released API and cannot
-//! gain variants. A direct command enters the log as an `ArgumentList` instead. Every voter must therefore parse it
+//! Other commands on keys are first parsed into an `Operation`, which programs can also build and pass to
+//! `Client::execute`. A direct command enters the log as an `ArgumentList` instead. Every voter must therefore parse it
 //! alike, so its parsing may change only with the wire level.
 //!
 //! Each command is one function that checks its arguments and keys before it writes, in Redis' order and with Redis'

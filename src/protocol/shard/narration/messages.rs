@@ -132,9 +132,6 @@ impl Narration {
             StrongMessage::Applied { .. } => {
                 (Kind::Other, "{from} tells {to} how much of the log it has applied.")
             }
-            StrongMessage::Offer { .. } | StrongMessage::Decided { .. } => {
-                (Kind::Other, "{from} and {to} settle writes that missed a mode switch.")
-            }
             _ => (Kind::Other, "{from} and {to} arrange who votes, or a mode switch."),
         };
         Self::new(kind, text)

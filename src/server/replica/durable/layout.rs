@@ -155,8 +155,7 @@ fn lost_file_error() -> StartError {
     )
 }
 
-/// Builds an error that reads as `what`, its `value` and the `problem`. The public `StartError` cannot gain a variant,
-/// so this uses the existing one for a rejected setting.
+/// Builds an error that reads as `what`, its `value` and the `problem`. It is that of a rejected setting.
 fn layout_error(
     what: &'static str,
     value: impl std::fmt::Display,
