@@ -56,7 +56,7 @@ pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 /// The flags that say which peer is asked.
 #[derive(Debug, Clone, Args)]
-pub struct HttpArgs {
+pub(crate) struct HttpArgs {
     #[command(flatten)]
     pub(super) http: Endpoint,
 }
@@ -197,7 +197,7 @@ impl PasswordError {
 
 /// The address of a node's HTTP listener: a host name or IP address, with an optional port.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HttpAddress {
+pub(crate) struct HttpAddress {
     host: String,
     /// `None` is the default port of the instance.
     port: Option<u16>,

@@ -36,7 +36,7 @@ pub enum Exit {
 
 impl Exit {
     /// Prints the reason to standard error and returns this code.
-    pub fn because(self, reason: impl fmt::Display) -> Self {
+    pub(crate) fn because(self, reason: impl fmt::Display) -> Self {
         self.print_reason(&reason)
     }
 
@@ -51,7 +51,7 @@ impl Exit {
 /// Writes a command's data to standard output.
 ///
 /// A closed pipe, as with `| head`, counts as success. Any other error is printed and is a failure.
-pub fn print(text: &str) -> Exit {
+pub(crate) fn print(text: &str) -> Exit {
     printed(super::terminal::STDOUT.print(text))
 }
 
@@ -61,7 +61,7 @@ pub(super) fn json_text(value: &impl serde::Serialize) -> String {
 }
 
 /// Converts the result of a write to standard output into an exit code, by the rules of [`print()`].
-pub fn printed(written: io::Result<()>) -> Exit {
+pub(crate) fn printed(written: io::Result<()>) -> Exit {
     match written {
         Ok(()) => Exit::Ok,
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
@@ -70,7 +70,7 @@ pub fn printed(written: io::Result<()>) -> Exit {
 }
 
 /// Formats an error and its chain of causes on one line. It stops at a cause that the message already ends with.
-pub fn with_sources(error: &dyn std::error::Error) -> String {
+pub(crate) fn with_sources(error: &dyn std::error::Error) -> String {
     match error.source() {
         Some(source) if !error.to_string().ends_with(&source.to_string()) => {
             format!("{error}: {}", with_sources(source))

@@ -10,19 +10,19 @@ use crate::task;
 
 /// Listens for shutdown signals from its creation on, so that none is missed while a node starts.
 #[derive(Debug)]
-pub struct Shutdown(Signals);
+pub(crate) struct Shutdown(Signals);
 
 /// The signal handlers could not be installed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen for signals: {0}")]
-pub struct ListenError(#[from] io::Error);
+pub(crate) struct ListenError(#[from] io::Error);
 
 impl Shutdown {
     /// Installs the signal handlers.
     ///
     /// # Errors
     /// When the operating system refuses them.
-    pub fn listen() -> Result<Self, ListenError> {
+    pub(crate) fn listen() -> Result<Self, ListenError> {
         Ok(Self(Signals::new([Signal::Int, Signal::Term, Signal::Hup])?))
     }
 
@@ -32,7 +32,7 @@ impl Shutdown {
     }
 
     /// Waits for a shutdown signal. A second signal, other than SIGHUP, then exits the process immediately.
-    pub async fn requested(self) {
+    pub(crate) async fn requested(self) {
         let Self(mut signals) = self;
         if let Some(Ok(signal)) = signals.next().await {
             log::info!("shutting down on signal {signal:?}; send it again to exit immediately");

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use async_std::task;
 use quorumor::Mode;
-use quorumor::protocol::id::NodeId;
 use quorumor::server::{Cluster, Link, LinkFault, Node, Presence, StrongStatus, SwitchOptions};
+use quorumor::types::NodeId;
 
 use super::Error;
 

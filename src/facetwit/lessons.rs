@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use quorumor::protocol::operation::{Operation, Sets};
+use quorumor::operation::{Operation, Sets};
 use quorumor::server::{Cluster, Layout, LocalOptions, Peer};
 use quorumor::{Client, Mode};
 

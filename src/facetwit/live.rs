@@ -15,8 +15,8 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use parking_lot::Mutex;
-use quorumor::protocol::id::NodeId;
 use quorumor::server::{Link, Presence};
+use quorumor::types::NodeId;
 use serde_json::{Value, json};
 
 use super::{App, control, script, steps, store, text};

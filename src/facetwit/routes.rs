@@ -20,8 +20,8 @@ use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use quorumor::Mode;
-use quorumor::protocol::id::NodeId;
-use quorumor::protocol::stamp::Stamp;
+use quorumor::types::NodeId;
+use quorumor::types::Stamp;
 use serde::Deserialize;
 use serde_json::json;
 

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use async_std::task;
 use parking_lot::Mutex;
 use quorumor::Mode;
-use quorumor::protocol::stamp::Stamp;
 use quorumor::server::{Cluster, Peer, PeerError, Presence, StrongStatus};
+use quorumor::types::Stamp;
 
 use super::guide::Line;
 use super::listener::Permit;

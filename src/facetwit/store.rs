@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
 use quorumor::Client;
-use quorumor::protocol::id::NodeId;
-use quorumor::protocol::operation::{Answer, Argument, Operation, Text};
-use quorumor::protocol::stamp::Stamp;
+use quorumor::operation::{Answer, Argument, Operation, Text};
 use quorumor::server::{Cluster, Version};
+use quorumor::types::NodeId;
+use quorumor::types::Stamp;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 

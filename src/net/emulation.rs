@@ -164,7 +164,7 @@ impl Emulation {
     }
 
     /// Changes this node's number in the profile. The caller should also update the other nodes' numbers with `place`.
-    pub fn renumber(&self, me: usize) {
+    pub(crate) fn renumber(&self, me: usize) {
         let mut state = self.0.state.lock();
         (state.own_number, state.uplink) = (me, self.0.profile.uplink_limiter(me));
         state.links.clear();

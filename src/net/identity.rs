@@ -137,7 +137,7 @@ impl Secret {
     }
 
     /// Returns the well-known secret, for nodes that are reachable only from their own machine.
-    pub fn public() -> Self {
+    pub(crate) fn public() -> Self {
         Self::from_bytes(sha256(b"quorumor without a secret: this machine only"))
     }
 
@@ -530,7 +530,7 @@ fn parse_secret(text: &str) -> Result<Secret, &'static str> {
 ///
 /// # Errors
 /// When the file cannot be read, or when other accounts may read or write it.
-pub fn read_private(path: &Path) -> Result<Vec<u8>, IdentityError> {
+pub(crate) fn read_private(path: &Path) -> Result<Vec<u8>, IdentityError> {
     let file_error =
         |source| IdentityError::File { action: "cannot read", path: path.to_owned(), source };
     let file = fs::File::open(path).map_err(file_error)?;

@@ -14,7 +14,7 @@
 //!   rumour alone does not mark a peer as down. Nor does a bad link, as long as other nodes reach the peer.
 //! - **A ping carries the suspected incarnation.** The reply refutes it with a greater incarnation, which gossip
 //!   spreads to nodes that cannot reach the peer.
-//! - **Any frame is a sign of life** ([`MembershipInput::Heard`]), not only SWIM's.
+//! - **Any frame is a sign of life** (`Membership::on_traffic_from_all`), not only SWIM's.
 //! - **A slow link gets more time.** Its *slack*, an allowance that grows with the round trip (`model::slack`), is
 //!   added to its timeouts.
 //! - **Time in which the node itself did not run does not count** (see `clock`).
@@ -83,7 +83,7 @@ const RENEWAL_JUMP_MAX: u64 = 1 << 40;
 
 /// An input to the failure detector.
 #[derive(Clone, Copy, Debug)]
-pub enum MembershipInput<'a> {
+pub(crate) enum MembershipInput<'a> {
     /// A link to a peer came up.
     Linked(NodeId),
     /// The link to a peer is gone.
@@ -94,13 +94,6 @@ pub enum MembershipInput<'a> {
         from: NodeId,
         /// The payload, which is not trusted.
         bytes: &'a [u8],
-    },
-    /// Other traffic arrived from a peer, which shows that it is alive.
-    Heard {
-        /// The sender.
-        from: NodeId,
-        /// The time of arrival.
-        at: Time,
     },
     /// The requested wake-up time has come.
     Wake,
@@ -119,13 +112,13 @@ pub enum MembershipEvent {
 
 /// The actions that the caller must carry out.
 #[derive(Debug, Default)]
-pub struct MembershipOutput {
+pub(crate) struct MembershipOutput {
     /// Datagrams to try to send, each at most 1,100 bytes.
-    pub send: Vec<(NodeId, Vec<u8>)>,
+    pub(crate) send: Vec<(NodeId, Vec<u8>)>,
     /// The changes of peer states.
-    pub events: Vec<MembershipEvent>,
+    pub(crate) events: Vec<MembershipEvent>,
     /// When to wake the detector. Replaces any earlier wake-up time.
-    pub wake: Option<Time>,
+    pub(crate) wake: Option<Time>,
 }
 
 /// The detector's counters since its start.
@@ -149,7 +142,7 @@ pub struct MembershipCounters {
 }
 
 /// The failure detector of one node.
-pub struct Membership {
+pub(crate) struct Membership {
     me: NodeId,
     /// Converts the caller's time to `local_now`.
     clock: Clock,
@@ -167,7 +160,7 @@ pub struct Membership {
 impl Membership {
     /// Creates the detector of node `me`. `renewal` should be greater than at each earlier start of the node: for
     /// example the milliseconds since 1970. If peers know a greater one, it is raised.
-    pub fn new(me: NodeId, renewal: u64, seed: u64, now: Time) -> Self {
+    pub(crate) fn new(me: NodeId, renewal: u64, seed: u64, now: Time) -> Self {
         Self {
             me,
             clock: Clock::new(now),
@@ -181,15 +174,17 @@ impl Membership {
     }
 
     /// Handles one input, and adds the resulting actions to `output`.
-    pub fn handle(&mut self, now: Time, input: MembershipInput<'_>, output: &mut MembershipOutput) {
+    pub(crate) fn handle(
+        &mut self,
+        now: Time,
+        input: MembershipInput<'_>,
+        output: &mut MembershipOutput,
+    ) {
         self.local_now = self.clock.advance(now);
         match input {
             MembershipInput::Linked(peer) => self.on_link_up(peer, now, output),
             MembershipInput::Unlinked(peer) => self.on_link_down(peer, now, output),
             MembershipInput::Datagram { from, bytes } => self.on_datagram(from, bytes, now, output),
-            MembershipInput::Heard { from, at } => {
-                self.on_traffic(from, now.since(at), now, output)
-            }
             MembershipInput::Wake => {
                 let linked = self.peers.values().filter(|peer| peer.is_linked);
                 let silent_count =
@@ -207,7 +202,7 @@ impl Membership {
         output.wake = self.clock.schedule_wake(next_deadline);
     }
 
-    /// Handles a [`MembershipInput::Heard`] for each peer, and searches for the next deadline only once.
+    /// Records when other traffic last arrived from each peer, which shows that the peer is alive.
     pub(crate) fn on_traffic_from_all(
         &mut self,
         now: Time,
@@ -232,12 +227,12 @@ impl Membership {
     }
 
     /// Returns each remembered peer that has had a link, with its state and the time at which that state began.
-    pub fn peers(&self) -> impl Iterator<Item = (NodeId, PeerState, Time)> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = (NodeId, PeerState, Time)> {
         self.peers.iter().map(|(node, peer)| (*node, peer.state, peer.state_since))
     }
 
     /// Returns the current counters.
-    pub fn counters(&self) -> MembershipCounters {
+    pub(crate) fn counters(&self) -> MembershipCounters {
         let (late_wakes, renewals) = (self.clock.late_wakes(), self.swim.renewal_count());
         MembershipCounters { late: late_wakes, renewals, ..self.counters }
     }

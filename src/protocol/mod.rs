@@ -24,12 +24,8 @@ pub(crate) mod transfer;
 pub(crate) mod wire;
 mod write;
 
-// The public paths of the modules that programs use. `stability` is tombstone collection, and
-// `why` explains a key's visible value. The crate itself imports each by the path that names its folder.
-pub use command::{change, operation};
-pub use gossip::delta;
-pub use lifecycle::{expiry, restore, resync, roster, stability};
-pub use model::{cell, config, digest, glob, id, stamp, time, version};
-pub use shard::recovery;
-pub use state::{clock, why};
-pub use wire::{boundary, codec, event, message, outcome, record};
+// The modules that the examples, tests and benchmarks import, from folders that are otherwise private.
+pub use command::operation;
+pub use lifecycle::roster;
+pub use model::{cell, config, digest, id, stamp, time};
+pub use wire::{boundary, codec, event, message};

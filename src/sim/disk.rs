@@ -14,7 +14,7 @@ use crate::protocol::wire::record::Append;
 
 /// The longest duration of the periodic sync on a normal disk. That sync covers the records that nothing waits for, and
 /// the next one can start as soon as it ends.
-pub const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The extra time that a sync takes on a slow disk, such as a shared, worn or remote one.
 const SLOW_SYNC: Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);

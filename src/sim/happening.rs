@@ -110,11 +110,11 @@ impl Happening {
 
 /// Builds the token that pairs a reply with its request, from the act's index in the plan and the request's index in
 /// the act.
-pub fn token(act: usize, request: usize) -> Token {
+pub(crate) fn token(act: usize, request: usize) -> Token {
     Token((act as u64) << REQUEST_BITS | request as u64)
 }
 
 /// Returns the index of the act that a token belongs to.
-pub fn act_of(token: Token) -> usize {
+pub(crate) fn act_of(token: Token) -> usize {
     usize::try_from(token.0 >> REQUEST_BITS).unwrap_or(usize::MAX)
 }

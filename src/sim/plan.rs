@@ -31,7 +31,7 @@ use crate::protocol::transfer::LinkProperties;
 
 /// The default of `Plan::detection`: how long a connection over a dead link lasts before its ends notice, if they have
 /// no failure detector.
-pub const DETECTION_DEFAULT: Duration = Duration::from_secs(8);
+pub(crate) const DETECTION_DEFAULT: Duration = Duration::from_secs(8);
 
 /// The complete description of a run.
 #[derive(Clone, Debug)]
@@ -371,21 +371,8 @@ impl Plan {
         requests.flatten()
     }
 
-    /// Whether a member may be left out of a switch or retired. The writes that such a member acknowledges meanwhile
-    /// are not guaranteed to survive.
-    pub fn leaves_out(&self) -> bool {
-        let leaves_member_out = |request: &ClientRequest| match request {
-            ClientRequest::Switch { without, .. } => !without.is_empty(),
-            _ => false,
-        };
-        // The faults last long enough for an absent member to be retired.
-        self.settings.retire_after < self.faults_end
-            || self.requests().any(leaves_member_out)
-            || self.all_acts().any(|act| matches!(act, Act::Retire { .. }))
-    }
-
     /// Whether any key gets a TTL.
-    pub fn has_deadlines(&self) -> bool {
+    pub(crate) fn has_deadlines(&self) -> bool {
         self.requests().any(|request| matches!(request, ClientRequest::Expire(..)))
     }
 }
@@ -395,7 +382,7 @@ impl Plan {
 const EXPIRING_PREFIX: &[u8] = b"ending";
 
 /// Whether a key of this name may have a TTL.
-pub fn is_ending(key: &[u8]) -> bool {
+pub(crate) fn is_ending(key: &[u8]) -> bool {
     key.starts_with(EXPIRING_PREFIX)
 }
 
@@ -426,7 +413,7 @@ impl Wires {
     }
 
     /// The longest mean delay of any link, in one direction.
-    pub fn latency_max(&self, nodes: usize) -> Duration {
+    pub(crate) fn latency_max(&self, nodes: usize) -> Duration {
         match self {
             Self::Uniform(link) => link.latency,
             Self::Profile(profile) => profile.common_latency().unwrap_or_else(|| {
@@ -438,7 +425,7 @@ impl Wires {
     }
 
     /// Whether any link has a scheduled cut.
-    pub fn have_cuts(&self) -> bool {
+    pub(crate) fn have_cuts(&self) -> bool {
         match self {
             Self::Uniform(link) => !link.cuts.is_empty(),
             Self::Profile(profile) => profile.quiet_from() != Some(Duration::ZERO),
@@ -447,11 +434,6 @@ impl Wires {
 }
 
 impl ClientRequest {
-    /// Whether it may change a key.
-    pub fn is_write(&self) -> bool {
-        !matches!(self, Self::Get(_) | Self::Ask(_) | Self::Switch { .. })
-    }
-
     /// The keys that it names.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let (single_key, pairs, key_list) = match self {

@@ -45,7 +45,7 @@ impl Tally {
     }
 
     /// All kinds together.
-    pub fn total(&self) -> Count {
+    pub(crate) fn total(&self) -> Count {
         self.counts.iter().fold(Count::default(), |sum, count| Count {
             messages: sum.messages + count.messages,
             bytes: sum.bytes + count.bytes,

@@ -67,38 +67,38 @@ pub struct Verdict {
 
 /// The result of a run in machine-readable form.
 #[derive(Clone, Debug, Serialize)]
-pub struct VerdictJson {
+pub(crate) struct VerdictJson {
     /// The scenario.
-    pub scenario: String,
+    pub(crate) scenario: String,
     /// The seed.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// How many nodes there were at the start.
-    pub nodes: usize,
+    pub(crate) nodes: usize,
     /// Whether every check passed.
-    pub ok: bool,
+    pub(crate) ok: bool,
     /// A description of the first violation.
     #[serde(rename = "fault")]
-    pub violation: Option<String>,
+    pub(crate) violation: Option<String>,
     /// How many steps it took.
-    pub steps: u64,
+    pub(crate) steps: u64,
     /// The run's duration in virtual time.
-    pub virtual_ms: f64,
+    pub(crate) virtual_ms: f64,
     /// The time from the end of the faults until convergence.
-    pub converged_after_ms: Option<f64>,
+    pub(crate) converged_after_ms: Option<f64>,
     /// Writes acknowledged.
-    pub writes: usize,
+    pub(crate) writes: usize,
     /// The cells of acknowledged writes that were lost with the last node that held them.
-    pub died: usize,
+    pub(crate) died: usize,
     /// Conflicts reported, summed over all nodes. It is 0 for an unpartitioned cluster that uses strong mode.
-    pub conflicts: u64,
+    pub(crate) conflicts: u64,
     /// How often the consistency mode was switched.
-    pub switches: usize,
+    pub(crate) switches: usize,
     /// Messages sent until convergence.
-    pub messages: u64,
+    pub(crate) messages: u64,
     /// Their bytes.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// The command that repeats the run.
-    pub replay: String,
+    pub(crate) replay: String,
 }
 
 /// A run in progress.
@@ -360,7 +360,7 @@ impl Verdict {
     }
 
     /// Converts the result to its machine-readable form.
-    pub fn to_json(&self) -> VerdictJson {
+    pub(crate) fn to_json(&self) -> VerdictJson {
         let total = self.tally.total();
         let millis = |duration: Duration| duration.as_secs_f64() * 1e3;
         VerdictJson {

@@ -130,7 +130,7 @@ pub(super) type Tamper = Box<dyn FnMut(&Shard, usize, &mut Envelope) -> bool>;
 
 impl Sent {
     /// Whether both are copies of one message with several receivers.
-    pub fn is_same_message(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_message(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.payload, &other.payload)
     }
 
@@ -222,7 +222,7 @@ impl World {
     }
 
     /// Whether a node is paused.
-    pub fn is_paused(&self, node: usize) -> bool {
+    pub(crate) fn is_paused(&self, node: usize) -> bool {
         self.nodes[node].is_paused
     }
 
@@ -247,12 +247,12 @@ impl World {
     }
 
     /// Resets the message counts to zero.
-    pub fn reset_tally(&mut self) {
+    pub(crate) fn reset_tally(&mut self) {
         (self.tally, self.routed_tally) = Default::default();
     }
 
     /// Whether all nodes are up and have the same version vector and fingerprint, and none is resyncing.
-    pub fn is_converged(&self) -> bool {
+    pub(crate) fn is_converged(&self) -> bool {
         let mut summaries = self.shards().map(|(_, shard)| shard.summary());
         let first = summaries.next();
         let are_all_ready = self.nodes.iter().all(Machine::is_up)
@@ -262,7 +262,7 @@ impl World {
 
     /// Whether every running node has dropped all its tombstones and keys with a TTL. A node that keeps a backlog is
     /// exempt.
-    pub fn has_collected(&self) -> bool {
+    pub(crate) fn has_collected(&self) -> bool {
         let uncollected = |store: &Store| store.tombstones() + store.keys_with_deadline();
         self.shards().all(|(_, shard)| uncollected(shard.store()) == 0 || keeps_backlog(shard))
     }
@@ -325,7 +325,7 @@ impl World {
     }
 
     /// Returns the dot of the last cell that a node has written under its current origin.
-    pub fn last_dot(&self, node: usize) -> Option<Dot> {
+    pub(crate) fn last_dot(&self, node: usize) -> Option<Dot> {
         last_dot(self.shard(node)?)
     }
 
@@ -335,7 +335,7 @@ impl World {
     }
 
     /// Whether nodes have disks.
-    pub fn has_disks(&self) -> bool {
+    pub(crate) fn has_disks(&self) -> bool {
         self.plan.has_disks()
     }
 

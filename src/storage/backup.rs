@@ -70,18 +70,18 @@ pub enum BackupError {
 
 /// The totals of a complete backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct BackupSummary {
+pub(crate) struct BackupSummary {
     /// How many pieces.
-    pub pieces: u64,
+    pub(crate) pieces: u64,
     /// How many cells, as its writer counted them.
-    pub cells: u64,
+    pub(crate) cells: u64,
     /// How many bytes altogether.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 /// A part of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BackupPart {
+pub(crate) enum BackupPart {
     /// The backup's metadata, as JSON. It comes first.
     About(Vec<u8>),
     /// Records.
@@ -92,7 +92,7 @@ pub enum BackupPart {
 
 /// Encodes a backup.
 #[derive(Debug)]
-pub struct BackupWriter {
+pub(crate) struct BackupWriter {
     /// Ties the frames' checksums to this backup's id.
     salt: Salt,
     summary: BackupSummary,
@@ -103,7 +103,7 @@ impl BackupWriter {
     ///
     /// # Panics
     /// If `about` is longer than 64 KiB.
-    pub fn begin(id: [u8; 16], about: &[u8]) -> (Self, Vec<u8>) {
+    pub(crate) fn begin(id: [u8; 16], about: &[u8]) -> (Self, Vec<u8>) {
         assert!(about.len() <= METADATA_BYTES_MAX, "a description of {} bytes", about.len());
         let header = FileHeader {
             kind: FileKind::Backup,
@@ -124,14 +124,14 @@ impl BackupWriter {
     ///
     /// # Panics
     /// If the piece is longer than [`PAYLOAD_BYTES_MAX`].
-    pub fn piece(&mut self, records: &[u8], cells: u64) -> Vec<u8> {
+    pub(crate) fn piece(&mut self, records: &[u8], cells: u64) -> Vec<u8> {
         self.summary.pieces += 1;
         self.summary.cells += cells;
         self.encode_frame(Kind::Data, records)
     }
 
     /// Returns the footer and the backup's totals.
-    pub fn end(mut self) -> (Vec<u8>, BackupSummary) {
+    pub(crate) fn end(mut self) -> (Vec<u8>, BackupSummary) {
         let BackupSummary { pieces, cells, bytes } = self.summary;
         let numbers = [pieces, cells, bytes].map(u64::to_le_bytes).concat();
         let frame = self.encode_frame(Kind::Footer, &numbers);
@@ -151,7 +151,7 @@ impl BackupWriter {
 
 /// Parses a backup incrementally, from slices of any size.
 #[derive(Debug, Default)]
-pub struct BackupReader {
+pub(crate) struct BackupReader {
     /// The bytes that are not parsed yet.
     buffer: Vec<u8>,
     /// Where the buffer begins in the backup.
@@ -166,18 +166,18 @@ pub struct BackupReader {
 
 impl BackupReader {
     /// Creates a reader at the start of a backup.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
     /// Returns how many bytes have been parsed and verified.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.offset
     }
 
     /// Adds the next bytes. Drain the complete parts with [`Self::next_part`] before adding more, or the buffer keeps
     /// growing.
-    pub fn push(&mut self, bytes: &[u8]) {
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
@@ -185,7 +185,7 @@ impl BackupReader {
     ///
     /// # Errors
     /// When the bytes are not a valid backup. The reader yields no further parts then.
-    pub fn next_part(&mut self) -> Result<Option<BackupPart>, BackupError> {
+    pub(crate) fn next_part(&mut self) -> Result<Option<BackupPart>, BackupError> {
         let Some(salt) = self.salt else {
             if !self.read_header()? {
                 return Ok(None);
@@ -232,7 +232,7 @@ impl BackupReader {
     ///
     /// # Errors
     /// When the footer has not been read.
-    pub fn finish(&self) -> Result<(), BackupError> {
+    pub(crate) fn finish(&self) -> Result<(), BackupError> {
         if self.has_footer {
             return Ok(());
         }

@@ -26,14 +26,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crc32c::{crc32c, crc32c_append};
 
 use super::error::StorageError;
-use super::estimate::Estimate;
 use super::space::Space;
 use crate::system;
 
 /// The newest layout of a directory that this program knows.
-pub const FORMAT_VERSION: u32 = 1;
+pub(crate) const FORMAT_VERSION: u32 = 1;
 /// The maximum size of a blob. Identities and rosters take kilobytes; data belongs in the journal.
-pub const BLOB_BYTES_MAX: usize = 1 << 20;
+pub(crate) const BLOB_BYTES_MAX: usize = 1 << 20;
 
 /// The prefix of the files in which a node keeps the secret and the settings of the cluster that it has joined.
 const JOINED_PREFIX: &str = "joined.";
@@ -110,28 +109,16 @@ impl Directory {
         self.inner.id
     }
 
-    /// Sets the estimated size of the next snapshot, for which the journal keeps disk space free.
-    pub fn reserve(&self, bytes: u64) {
-        let snapshot = bytes.min(i64::MAX as u64 / 64) as i64;
-        self.space().update_estimate(|it| *it = Estimate { snapshot, ..Estimate::default() });
-    }
-
     #[inline]
     pub(crate) fn space(&self) -> &Space {
         &self.inner.space
-    }
-
-    /// Whether the journal could grow by `bytes` and still leave space for the next snapshot.
-    pub fn has_room(&self, bytes: u64) -> bool {
-        let room = || u64::try_from(self.space().measure().room());
-        !self.space().has_estimate() || room().is_ok_and(|room| room >= bytes)
     }
 
     /// Reads a blob. Returns `None` if it was never written.
     ///
     /// # Errors
     /// When it is damaged or cannot be read; the error names the file.
-    pub fn read_blob(&self, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
+    pub(crate) fn read_blob(&self, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
         read_blob(&self.inner.path, name)
     }
 
@@ -141,7 +128,7 @@ impl Directory {
     /// # Errors
     /// When the name or the length is invalid, or the write fails. The old content then remains, unless only the final
     /// sync of the directory has failed.
-    pub fn write_blob(&self, name: &str, bytes: &[u8]) -> Result<(), StorageError> {
+    pub(crate) fn write_blob(&self, name: &str, bytes: &[u8]) -> Result<(), StorageError> {
         self.write_blob_up_to(name, bytes, BLOB_BYTES_MAX)
     }
 
@@ -173,7 +160,7 @@ impl Directory {
     ///
     /// # Errors
     /// When it cannot be moved.
-    pub fn set_aside_blob(&self, name: &str) -> Result<(), StorageError> {
+    pub(crate) fn set_aside_blob(&self, name: &str) -> Result<(), StorageError> {
         let path = blob_path(&self.inner.path, name)?;
         let file = format!("{name}{BLOB_SUFFIX}");
         if path.exists() { set_aside(&self.inner.path, &[&file]).map(drop) } else { Ok(()) }
@@ -183,7 +170,7 @@ impl Directory {
     ///
     /// # Errors
     /// When the name is invalid.
-    pub fn blob_path(&self, name: &str) -> Result<PathBuf, StorageError> {
+    pub(crate) fn blob_path(&self, name: &str) -> Result<PathBuf, StorageError> {
         blob_path(&self.inner.path, name)
     }
 
@@ -192,7 +179,7 @@ impl Directory {
     ///
     /// # Errors
     /// When the directory cannot be read.
-    pub fn has_journal(&self) -> Result<bool, StorageError> {
+    pub(crate) fn has_journal(&self) -> Result<bool, StorageError> {
         has_journal(&self.inner.path)
     }
 
@@ -305,7 +292,7 @@ pub(super) fn is_known_file(name: &str) -> bool {
 ///
 /// # Errors
 /// When the directory cannot be read.
-pub fn has_journal(path: &Path) -> Result<bool, StorageError> {
+pub(crate) fn has_journal(path: &Path) -> Result<bool, StorageError> {
     let is_journal_file =
         |name: &String| name.starts_with("segment-") || name.starts_with("snapshot-");
     Ok(file_names(path)?.iter().any(is_journal_file)
@@ -447,7 +434,7 @@ pub(super) fn read_format(path: &Path) -> Result<[u8; 16], StorageError> {
 ///
 /// # Errors
 /// When the name is invalid.
-pub fn blob_path(directory: &Path, name: &str) -> Result<PathBuf, StorageError> {
+pub(crate) fn blob_path(directory: &Path, name: &str) -> Result<PathBuf, StorageError> {
     let is_valid = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if name.is_empty() || name.len() > BLOB_NAME_MAX || !name.bytes().all(is_valid) {
         return Err(StorageError::BlobName { name: name.to_owned() });
@@ -459,7 +446,7 @@ pub fn blob_path(directory: &Path, name: &str) -> Result<PathBuf, StorageError> 
 ///
 /// # Errors
 /// When it is damaged or cannot be read; the error names the file.
-pub fn read_blob(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
+pub(crate) fn read_blob(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
     read_blob_up_to(directory, name, BLOB_BYTES_MAX)
 }
 

@@ -28,7 +28,7 @@ use crc32c::{crc32c, crc32c_append};
 /// The length of a frame without its payload.
 pub(super) const FRAME_HEADER_BYTES: usize = 16;
 /// The maximum size of a payload: the largest value (64 MiB) plus its record's overhead.
-pub const PAYLOAD_BYTES_MAX: usize = 72 << 20;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 72 << 20;
 /// The length of the header of a file.
 pub(super) const FILE_HEADER_BYTES: usize = 64;
 /// The version of the format of segments, snapshots and backups.

@@ -52,8 +52,8 @@ use crate::lock::{Condvar, Mutex};
 use super::segment::SEGMENT_BYTES;
 
 /// The number of pending bytes at which callers should apply backpressure, so that a slow disk cannot exhaust the
-/// memory (see `Journal::is_crowded`). A caller's current batch may exceed it.
-pub const PENDING_BYTES_CROWDED: usize = 64 << 20;
+/// memory. A caller's current batch may exceed it.
+pub(crate) const PENDING_BYTES_CROWDED: usize = 64 << 20;
 /// Borrowed records up to this length share a *chunk*, a buffer in the queue. A longer or owned record gets a chunk of
 /// its own, which is built outside the lock.
 const SHARED_RECORD_BYTES_MAX: usize = 64 << 10;
@@ -310,7 +310,7 @@ impl Journal {
     ///
     /// # Panics
     /// If the record is longer than [`PAYLOAD_BYTES_MAX`].
-    pub fn append_owned(&self, record: Vec<u8>, sync_now: bool) -> Position {
+    pub(crate) fn append_owned(&self, record: Vec<u8>, sync_now: bool) -> Position {
         self.append_one(Cow::Owned(record), sync_now)
     }
 
@@ -362,7 +362,7 @@ impl Journal {
     ///
     /// # Panics
     /// If a record is longer than [`PAYLOAD_BYTES_MAX`].
-    pub fn append_all<'a>(
+    pub(crate) fn append_all<'a>(
         &self,
         records: impl Iterator<Item = &'a [u8]>,
         sync_now: bool,
@@ -376,7 +376,7 @@ impl Journal {
     }
 
     /// Returns the position of the last appended record.
-    pub fn appended(&self) -> Position {
+    pub(crate) fn appended(&self) -> Position {
         Position(self.shared.queue.lock().appended_count)
     }
 
@@ -400,7 +400,7 @@ impl Journal {
     }
 
     /// Returns `Ok` if a record is durable, an error if the journal has stopped first, and `None` while it is pending.
-    pub fn is_synced(&self, position: Position) -> Option<Result<(), Stopped>> {
+    pub(crate) fn is_synced(&self, position: Position) -> Option<Result<(), Stopped>> {
         if self.durable() >= position {
             return Some(Ok(()));
         }
@@ -410,7 +410,7 @@ impl Journal {
     }
 
     /// Requests an immediate sync of all appended records, whatever the interval. Does not wait.
-    pub fn sync_now(&self) {
+    pub(crate) fn sync_now(&self) {
         self.shared.request(|queue| queue.must_sync = true);
     }
 
@@ -449,7 +449,7 @@ impl Journal {
 
     /// Waits until the journal rotates to a new segment, which usually adds [`SEGMENT_BYTES`] to its size, or is
     /// closed.
-    pub async fn segment_begun(&self) {
+    pub(crate) async fn segment_begun(&self) {
         let begun = self.shared.segment_begun.listen();
         if self.state() != State::Closed {
             begun.await;
@@ -457,17 +457,12 @@ impl Journal {
     }
 
     /// How many bytes wait to be written.
-    pub fn pending_bytes(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         self.shared.queue.lock().pending_bytes
     }
 
-    /// Whether so many bytes are pending that callers should apply backpressure.
-    pub fn is_crowded(&self) -> bool {
-        self.pending_bytes() >= PENDING_BYTES_CROWDED
-    }
-
     /// The bytes that segments and snapshots take on disk.
-    pub fn disk_bytes(&self) -> u64 {
+    pub(crate) fn disk_bytes(&self) -> u64 {
         self.shared.counters.disk_bytes()
     }
 
@@ -529,7 +524,7 @@ impl Journal {
 /// Support for snapshots.
 impl Journal {
     /// A handle that does not keep the journal open when all others are gone.
-    pub fn unguarded(&self) -> Self {
+    pub(crate) fn unguarded(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), closer: None }
     }
 

@@ -85,20 +85,18 @@ mod usage;
 mod window;
 mod writer;
 
-pub use backup::{BackupError, BackupPart, BackupReader, BackupSummary, BackupWriter};
+pub use backup::BackupError;
+pub(crate) use backup::{BackupPart, BackupReader, BackupSummary, BackupWriter};
 pub(crate) use budget::Pressure;
 pub use counts::JournalCounts;
-pub use directory::{BLOB_BYTES_MAX, Directory, FORMAT_VERSION, blob_path, has_journal, read_blob};
+pub use directory::Directory;
 pub(crate) use directory::{FORMAT_FILE, LOCK_FILE, create_if_absent, file_names, lock_holder};
+pub(crate) use directory::{blob_path, has_journal, read_blob};
 pub use error::{Rejected, Stopped, StorageError};
 pub(crate) use estimate::Estimate;
 pub use examine::{Examined, examine};
-pub use frame::PAYLOAD_BYTES_MAX;
-pub use journal::{
-    Journal, JournalOptions, OnDurable, PENDING_BYTES_CROWDED, Position, State, Sync,
-};
-pub use recovery::{
-    Cut, FrameKind, Progress, RecoveredFrame, Recovery, SEGMENT_BYTES_MAX, Skipped,
-};
-pub use segment::SEGMENT_BYTES;
+pub(crate) use frame::PAYLOAD_BYTES_MAX;
+pub(crate) use journal::PENDING_BYTES_CROWDED;
+pub use journal::{Journal, JournalOptions, OnDurable, Position, State, Sync};
+pub use recovery::{Cut, FrameKind, Progress, RecoveredFrame, Recovery, Skipped};
 pub use snapshot::{Snapshot, SnapshotWriter};

@@ -35,7 +35,7 @@ use crate::system;
 
 /// The maximum size of a segment, which fits the longest record. It is bounded because a segment is read into memory at
 /// once.
-pub const SEGMENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (1 << 20);
+pub(crate) const SEGMENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (1 << 20);
 /// The maximum number of damaged locations that are listed. More would not help an operator.
 const SKIPPED_MAX: usize = 1000;
 /// While a snapshot is read, progress is reported each time this many more bytes have been read.

@@ -27,7 +27,7 @@ impl Directory {
     ///
     /// # Errors
     /// When the directory is in use, foreign, newer or not writable.
-    pub fn salvage(path: impl AsRef<Path>) -> Result<(Self, Vec<Skipped>), StorageError> {
+    pub(crate) fn salvage(path: impl AsRef<Path>) -> Result<(Self, Vec<Skipped>), StorageError> {
         let path = path.as_ref();
         create_if_absent(path)?;
         let Some(_) = format_error(path)? else { return Ok((Self::open(path)?, Vec::new())) };

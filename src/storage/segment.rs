@@ -340,4 +340,4 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
 }
 
 /// The usual length of a segment: about a second of heavy load, and small enough to read at once.
-pub const SEGMENT_BYTES: usize = 8 << 20;
+pub(crate) const SEGMENT_BYTES: usize = 8 << 20;

@@ -28,13 +28,13 @@ use crate::net::discovery::interfaces;
 /// Decides who may use which routes of an [`HttpListener`](super::HttpListener).
 #[derive(Debug, Clone)]
 #[non_exhaustive]
-pub struct HttpAccess {
+pub(crate) struct HttpAccess {
     /// The rules that apply when no password is set.
-    pub settings: HttpSettings,
+    pub(crate) settings: HttpSettings,
     /// The password that callers must send to admin routes.
-    pub password: Option<Password>,
+    pub(crate) password: Option<Password>,
     /// Whether this machine must send the password too, which is the default. Has no effect without a password.
-    pub authenticates_local: bool,
+    pub(crate) authenticates_local: bool,
 }
 
 impl Default for HttpAccess {

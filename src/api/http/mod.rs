@@ -66,18 +66,18 @@ use shared::Shared;
 use crate::server::{Cluster, Node};
 use crate::task;
 
-pub use access::HttpAccess;
+pub(crate) use access::HttpAccess;
 pub(crate) use access::is_own_address;
 pub(crate) use dashboard::{Comparer, Progress};
 #[cfg(feature = "cli")]
 pub(crate) use mounted::MountedDashboard;
-pub use routes::{HEADER, WITHIN_MAX};
+pub(crate) use routes::{HEADER, WITHIN_MAX};
 
 /// The settings of an HTTP listener.
 #[derive(Debug, Clone, Copy)]
-pub struct HttpSettings {
+pub(crate) struct HttpSettings {
     /// Whether other machines are limited to the read-only status and monitoring routes, if no password is set.
-    pub protected: bool,
+    pub(crate) protected: bool,
 }
 
 impl Default for HttpSettings {
@@ -108,7 +108,7 @@ impl HttpListener {
     ///
     /// # Errors
     /// When the address cannot be used.
-    pub async fn open_with(
+    pub(crate) async fn open_with(
         node: Node,
         address: SocketAddr,
         settings: HttpSettings,
@@ -121,7 +121,7 @@ impl HttpListener {
     ///
     /// # Errors
     /// When the address cannot be used.
-    pub async fn open_with_access(
+    pub(crate) async fn open_with_access(
         node: Node,
         address: SocketAddr,
         access: HttpAccess,
@@ -133,7 +133,7 @@ impl HttpListener {
     ///
     /// # Errors
     /// When the address cannot be used.
-    pub async fn open_in(
+    pub(crate) async fn open_in(
         cluster: &Cluster,
         node: Node,
         address: SocketAddr,

@@ -20,10 +20,10 @@ use crate::server::{
 };
 
 /// The header that a POST needs, with any value. A page of another site cannot make a browser send it.
-pub const HEADER: &str = "x-quorumor";
+pub(crate) const HEADER: &str = "x-quorumor";
 
 /// The longest time that `/agreement` and `/shards` wait.
-pub const WITHIN_MAX: Duration = Duration::from_secs(120);
+pub(crate) const WITHIN_MAX: Duration = Duration::from_secs(120);
 
 /// How long a leaving node waits for a peer to hold all of its writes.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(10);

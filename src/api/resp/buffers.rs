@@ -16,7 +16,7 @@ use crate::lock::Mutex;
 ///
 /// Larger reads would save few system calls (a pipeline of 16 `SET`s of 100 bytes is 2.3 kB), and a batch of this size
 /// executes in well under a millisecond.
-pub const BUFFER_BYTES: usize = 32 * 1024;
+pub(crate) const BUFFER_BYTES: usize = 32 * 1024;
 
 /// How many buffers the pool keeps: one for each connection that an iteration of the event loop serves. At the standard
 /// size that is 2 MiB.
@@ -25,7 +25,7 @@ const BUFFERS_KEPT_MAX: usize = 64;
 /// How far the read buffers of all connections of a listener may together grow beyond the standard size: 1 GiB, which
 /// Redis allows a single client. Without this limit, a few thousand connections could exhaust memory while each stays
 /// within its own limits, even before they authenticate.
-pub const GROWTH_BYTES_MAX: usize = 1024 * 1024 * 1024;
+pub(crate) const GROWTH_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// A stack of unused buffers, and the total by which borrowed buffers have grown.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl Buffers {
     }
 
     /// Returns a buffer to the pool. Drops it if it is too small or too large, or if the pool is full.
-    pub fn give_back(&self, buffer: Vec<u8>) {
+    pub(crate) fn give_back(&self, buffer: Vec<u8>) {
         if buffer.capacity() < BUFFER_BYTES || buffer.capacity() > 2 * BUFFER_BYTES {
             return;
         }
@@ -62,7 +62,7 @@ impl Buffers {
     }
 
     /// Reserves `bytes` of the growth limit, and returns whether that succeeded. Release them with [`Buffers::shrunk`].
-    pub fn may_grow(&self, bytes: usize) -> bool {
+    pub(crate) fn may_grow(&self, bytes: usize) -> bool {
         let before = self.grown_bytes.fetch_add(bytes, Ordering::Relaxed);
         let granted = before.saturating_add(bytes) <= GROWTH_BYTES_MAX;
         if !granted {
@@ -72,7 +72,7 @@ impl Buffers {
     }
 
     /// Releases bytes that [`Buffers::may_grow`] reserved.
-    pub fn shrunk(&self, bytes: usize) {
+    pub(crate) fn shrunk(&self, bytes: usize) {
         self.grown_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 }

@@ -26,7 +26,7 @@ use crate::protocol::model::database::Database;
 
 /// The maximum length of a client's name or library name. It exceeds what any library sends, yet 10,000 names take only
 /// megabytes. Redis has no limit.
-pub const NAME_BYTES_MAX: usize = 256;
+pub(crate) const NAME_BYTES_MAX: usize = 256;
 
 /// A thread-safe handle to one connected client: its socket, and the state that `CLIENT LIST` shows.
 #[derive(Debug)]
@@ -106,22 +106,22 @@ impl ClientHandle {
     }
 
     /// Sets the client's name.
-    pub fn rename(&self, name: &str) {
+    pub(crate) fn rename(&self, name: &str) {
         name.clone_into(&mut self.info.lock().name);
     }
 
     /// Records the name of the client's library.
-    pub fn use_library(&self, library: &str) {
+    pub(crate) fn use_library(&self, library: &str) {
         library.clone_into(&mut self.info.lock().library);
     }
 
     /// Records the version of the client's library.
-    pub fn use_library_version(&self, version: &str) {
+    pub(crate) fn use_library_version(&self, version: &str) {
         version.clone_into(&mut self.info.lock().library_version);
     }
 
     /// Records the client's last command, its time and the protocol version in use.
-    pub fn active(&self, command: &'static str, protocol: Protocol, now: Instant) {
+    pub(crate) fn active(&self, command: &'static str, protocol: Protocol, now: Instant) {
         let mut info = self.info.lock();
         info.last_command = command;
         info.protocol = protocol;
@@ -240,7 +240,7 @@ impl ClientHandle {
     }
 
     /// Whether `close` has been called.
-    pub fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.is_closing.load(Ordering::Acquire)
     }
 
@@ -367,19 +367,19 @@ impl Clients {
     }
 
     /// Returns the number of blocked clients.
-    pub fn blocked(&self) -> usize {
+    pub(crate) fn blocked(&self) -> usize {
         self.handles.lock().values().filter(|handle| handle.is_blocked()).count()
     }
 
     /// Answers `CLIENT INFO`.
-    pub fn reply_one(&self, handle: &ClientHandle, replies: &mut Replies) {
+    pub(crate) fn reply_one(&self, handle: &ClientHandle, replies: &mut Replies) {
         let mut text = String::new();
         handle.describe(Instant::now(), &mut text);
         replies.verbatim(&text);
     }
 
     /// Answers `CLIENT LIST [TYPE type] [ID id ...]`; `filters` are what follows `LIST`.
-    pub fn reply_list(&self, filters: Arguments<'_>, replies: &mut Replies) {
+    pub(crate) fn reply_list(&self, filters: Arguments<'_>, replies: &mut Replies) {
         let keyword = filters.at(0).to_ascii_lowercase();
         let wanted: Box<dyn Fn(&ClientHandle) -> bool> = match (keyword.as_slice(), filters.len()) {
             (_, 0) => Box::new(|_| true),
@@ -530,7 +530,7 @@ fn parse_client_type(name: &[u8]) -> Result<ClientType, String> {
 
 /// Returns `name` as text if it is a valid client name: short, printable and without spaces, so that it cannot break a
 /// line of `CLIENT LIST`.
-pub fn valid_name(name: &[u8]) -> Option<&str> {
+pub(crate) fn valid_name(name: &[u8]) -> Option<&str> {
     let fits = name.len() <= NAME_BYTES_MAX && name.iter().all(u8::is_ascii_graphic);
     fits.then(|| std::str::from_utf8(name).ok()).flatten()
 }

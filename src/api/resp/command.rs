@@ -111,7 +111,7 @@ impl Command {
 
 impl Refusal {
     /// Whether Redis sends this error even to a client that has not authenticated.
-    pub fn precedes_authentication(self) -> bool {
+    pub(crate) fn precedes_authentication(self) -> bool {
         !matches!(self, Self::NotYet(_))
     }
 
@@ -187,7 +187,7 @@ impl Refusal {
 }
 
 /// Writes the `NEEDSSTRONG` error for the command named `command_name`, with the reason and the remedy.
-pub fn needs_strong(replies: &mut Replies, command_name: &str, why: Why) {
+pub(crate) fn needs_strong(replies: &mut Replies, command_name: &str, why: Why) {
     replies.error(why.refusal(&format!("'{command_name}'")));
 }
 

@@ -13,18 +13,18 @@ use crate::protocol::command::parse::{Call, Movable, SUPPORTED};
 use crate::protocol::model::glob;
 
 /// Answers `COMMAND`: every supported command in full.
-pub fn reply_all(replies: &mut Replies) {
+pub(crate) fn reply_all(replies: &mut Replies) {
     replies.array(SUPPORTED.len());
     SUPPORTED.iter().for_each(|command| reply_info(command, replies));
 }
 
 /// Answers `COMMAND COUNT`.
-pub fn reply_count(replies: &mut Replies) {
+pub(crate) fn reply_count(replies: &mut Replies) {
     replies.count(SUPPORTED.len());
 }
 
 /// Answers `COMMAND INFO [name ...]`.
-pub fn reply_infos(names: Arguments<'_>, replies: &mut Replies) {
+pub(crate) fn reply_infos(names: Arguments<'_>, replies: &mut Replies) {
     if names.is_empty() {
         return reply_all(replies);
     }
@@ -38,7 +38,7 @@ pub fn reply_infos(names: Arguments<'_>, replies: &mut Replies) {
 }
 
 /// Answers `COMMAND DOCS [name ...]`. Unknown names are skipped, as in Redis.
-pub fn reply_docs(names: Arguments<'_>, replies: &mut Replies) {
+pub(crate) fn reply_docs(names: Arguments<'_>, replies: &mut Replies) {
     if names.is_empty() {
         return reply_docs_of(SUPPORTED.iter(), replies);
     }
@@ -46,7 +46,7 @@ pub fn reply_docs(names: Arguments<'_>, replies: &mut Replies) {
 }
 
 /// Answers `COMMAND LIST [FILTERBY ...]`; `arguments` are what follows `LIST`.
-pub fn reply_list(arguments: Arguments<'_>, replies: &mut Replies) {
+pub(crate) fn reply_list(arguments: Arguments<'_>, replies: &mut Replies) {
     if arguments.is_empty() {
         return reply_names(|_| true, replies);
     }
@@ -71,7 +71,7 @@ pub fn reply_list(arguments: Arguments<'_>, replies: &mut Replies) {
 }
 
 /// Answers `COMMAND GETKEYS full-command`; `arguments` are the full command.
-pub fn reply_keys(arguments: Arguments<'_>, replies: &mut Replies) {
+pub(crate) fn reply_keys(arguments: Arguments<'_>, replies: &mut Replies) {
     let call = match Call::new(arguments) {
         Ok(call) => call,
         Err(Refusal::Arity(_)) => {
@@ -110,7 +110,7 @@ pub(super) fn docs_group(command: &Command) -> &'static str {
 }
 
 /// Answers the `HELP` of a container command, such as `CLIENT`, by listing its subcommands.
-pub fn reply_help(container: &str, replies: &mut Replies) {
+pub(crate) fn reply_help(container: &str, replies: &mut Replies) {
     let subcommands =
         supported_command(container.as_bytes()).map_or(&[][..], |command| command.subcommands);
     let name = container.to_ascii_uppercase();
@@ -124,7 +124,7 @@ pub fn reply_help(container: &str, replies: &mut Replies) {
 }
 
 /// Answers `ACL CAT [category]`: the categories of the supported commands, or the commands in one category.
-pub fn reply_categories(wanted: Arguments<'_>, replies: &mut Replies) {
+pub(crate) fn reply_categories(wanted: Arguments<'_>, replies: &mut Replies) {
     let categories: BTreeSet<&str> = SUPPORTED
         .iter()
         .flat_map(Command::categories)

@@ -29,31 +29,32 @@
 use memchr::memchr;
 
 use super::buffers::{BUFFER_BYTES, Buffers};
+pub use crate::protocol::command::parse::Arguments;
 pub(super) use crate::protocol::command::parse::OwnedArguments;
 use crate::protocol::command::parse::Span;
-pub use crate::protocol::command::parse::{Arguments, integer};
+pub(crate) use crate::protocol::command::parse::integer;
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::store::prefetch::PrefetchHint;
 
 mod inline;
 
 /// Longest inline request, and longest line that states a length: 64 KiB, as in Redis.
-pub const LINE_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const LINE_BYTES_MAX: usize = 64 * 1024;
 
 /// Most arguments in one request, as in Redis before 7.
-pub const ARGUMENTS_MAX: i64 = 1_048_576;
+pub(crate) const ARGUMENTS_MAX: i64 = 1_048_576;
 
 /// Most arguments in one request of a *stranger*, a client that has not authenticated, as in Redis.
-pub const ARGUMENTS_STRANGER_MAX: i64 = 10;
+pub(crate) const ARGUMENTS_STRANGER_MAX: i64 = 10;
 
 /// Longest argument, equal to the longest value. It is below Redis' 512 MiB because a value is sent to every peer.
-pub const BULK_BYTES_MAX: usize = VALUE_BYTES_MAX;
+pub(crate) const BULK_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 /// Longest argument of a client that has not authenticated: 16 KiB, as in Redis.
-pub const BULK_BYTES_STRANGER_MAX: usize = 16 * 1024;
+pub(crate) const BULK_BYTES_STRANGER_MAX: usize = 16 * 1024;
 
 /// Longest request, including its framing: twice the longest argument.
-pub const REQUEST_BYTES_MAX: usize = 128 * 1024 * 1024;
+pub(crate) const REQUEST_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// Buffer space beyond the longest request, so that an overlong line still fits and can be detected.
 const REQUEST_BYTES_SLACK: usize = 2 * LINE_BYTES_MAX;
@@ -193,7 +194,7 @@ impl Requests {
     /// # Errors
     /// [`ProtocolError::Crowded`] when the pool refuses growth because other connections hold too much. Send the error
     /// and close the connection.
-    pub fn space(&mut self, pool: &Buffers) -> Result<&mut [u8], ProtocolError> {
+    pub(crate) fn space(&mut self, pool: &Buffers) -> Result<&mut [u8], ProtocolError> {
         self.drop_consumed();
         if self.buffer.len() < BUFFER_BYTES {
             // There is no buffer, or only a small one with a partial request. Move to a buffer of the standard size.
@@ -238,7 +239,7 @@ impl Requests {
     ///
     /// # Panics
     /// When `count` is more than the space was.
-    pub fn filled(&mut self, count: usize) {
+    pub(crate) fn filled(&mut self, count: usize) {
         assert!(count <= self.buffer.len() - self.end, "more bytes read than there was room for");
         self.end += count;
     }
@@ -291,7 +292,7 @@ impl Requests {
     }
 
     /// Makes [`Requests::next`] return the last request again.
-    pub fn put_back(&mut self) {
+    pub(crate) fn put_back(&mut self) {
         if std::mem::take(&mut self.has_returned_request) {
             self.offset = self.start;
             self.arguments_remaining = 0;
@@ -322,12 +323,13 @@ impl Requests {
     }
 
     /// Returns the number of received bytes that have not been returned as a request yet.
-    pub fn outstanding(&self) -> usize {
+    pub(crate) fn outstanding(&self) -> usize {
         self.end - if self.has_returned_request { self.offset } else { self.start }
     }
 
     /// Returns the memory that the decoder holds, including its vectors.
-    pub fn memory_bytes(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.buffer.capacity()
             + self.spans.capacity() * size_of::<Span>()
             + self.inline_arguments.capacity()

@@ -101,7 +101,7 @@ impl Replies {
     }
 
     /// Sets the protocol version for subsequent replies.
-    pub fn speak(&mut self, protocol: Protocol) {
+    pub(crate) fn speak(&mut self, protocol: Protocol) {
         self.protocol = protocol;
     }
 
@@ -184,7 +184,8 @@ impl Replies {
     }
 
     /// Returns the buffer with the written bytes.
-    pub fn into_buffer(self) -> Vec<u8> {
+    #[cfg(test)]
+    pub(crate) fn into_buffer(self) -> Vec<u8> {
         self.bytes
     }
 
@@ -195,7 +196,7 @@ impl Replies {
     }
 
     /// Writes a simple string.
-    pub fn simple(&mut self, text: &str) {
+    pub(crate) fn simple(&mut self, text: &str) {
         self.bytes.push(b'+');
         self.line(text.as_bytes());
     }
@@ -209,7 +210,7 @@ impl Replies {
 
     /// Writes an integer.
     #[inline]
-    pub fn integer(&mut self, number: i64) {
+    pub(crate) fn integer(&mut self, number: i64) {
         self.header(b':', number);
     }
 
@@ -232,7 +233,7 @@ impl Replies {
 
     /// Writes a bulk string, or null for `None`.
     #[inline]
-    pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
+    pub(crate) fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             Some(bytes) => self.bulk(bytes),
             None => self.null(),
@@ -241,7 +242,7 @@ impl Replies {
 
     /// Writes null; in RESP2, a null bulk string.
     #[inline]
-    pub fn null(&mut self) {
+    pub(crate) fn null(&mut self) {
         self.bytes.extend_from_slice(match self.protocol {
             Protocol::Resp2 => b"$-1\r\n",
             Protocol::Resp3 => b"_\r\n",
@@ -249,7 +250,7 @@ impl Replies {
     }
 
     /// Writes null; in RESP2, a null array.
-    pub fn null_array(&mut self) {
+    pub(crate) fn null_array(&mut self) {
         self.bytes.extend_from_slice(match self.protocol {
             Protocol::Resp2 => b"*-1\r\n",
             Protocol::Resp3 => b"_\r\n",
@@ -258,7 +259,7 @@ impl Replies {
 
     /// Writes the header of an array of `length` elements.
     #[inline]
-    pub fn array(&mut self, length: usize) {
+    pub(crate) fn array(&mut self, length: usize) {
         self.length_header(b'*', length);
     }
 
@@ -306,7 +307,7 @@ impl Replies {
     /// Exponents appear in the same cases and form as in Redis 7.0 (C's `%.17g`). The digits are those of Redis 7.2 and
     /// later (0.1, not 0.10000000000000001). Negative zero keeps its sign here, whereas Redis reports a score of zero
     /// without a sign, except in large sorted sets.
-    pub fn double(&mut self, number: f64) {
+    pub(crate) fn double(&mut self, number: f64) {
         let text = score(number);
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
@@ -318,7 +319,7 @@ impl Replies {
     }
 
     /// Writes a boolean; in RESP2, 1 or 0.
-    pub fn boolean(&mut self, value: bool) {
+    pub(crate) fn boolean(&mut self, value: bool) {
         match (self.protocol, value) {
             (Protocol::Resp2, _) => self.integer(i64::from(value)),
             (Protocol::Resp3, true) => self.bytes.extend_from_slice(b"#t\r\n"),
@@ -327,7 +328,7 @@ impl Replies {
     }
 
     /// Writes a verbatim string, for display to people; in RESP2, a bulk string.
-    pub fn verbatim(&mut self, text: &str) {
+    pub(crate) fn verbatim(&mut self, text: &str) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
             Protocol::Resp3 => {
@@ -340,13 +341,13 @@ impl Replies {
     }
 
     /// Writes an integer as a bulk string, for the few commands that return numbers as strings.
-    pub fn bulk_integer(&mut self, number: u64) {
+    pub(crate) fn bulk_integer(&mut self, number: u64) {
         let mut digits = itoa::Buffer::new();
         self.bulk(digits.format(number));
     }
 
     /// Writes lines as an array of simple strings, the format of every `HELP` reply.
-    pub fn help(&mut self, lines: &[&str]) {
+    pub(crate) fn help(&mut self, lines: &[&str]) {
         self.array(lines.len());
         for line in lines {
             self.simple(line);

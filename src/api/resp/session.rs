@@ -138,7 +138,7 @@ enum SessionFlow {
 
 /// One client's state.
 #[derive(Debug)]
-pub struct Session {
+pub(crate) struct Session {
     handle: Arc<ClientHandle>,
     is_authenticated: bool,
     protocol: Protocol,
@@ -226,7 +226,7 @@ impl Session {
     }
 
     /// Returns the client's protocol version.
-    pub fn protocol(&self) -> Protocol {
+    pub(crate) fn protocol(&self) -> Protocol {
         self.protocol
     }
 

@@ -8,9 +8,9 @@ use ring::hmac;
 use super::parse::BULK_BYTES_MAX;
 
 /// The default limit on connected clients, as in Redis.
-pub const CLIENTS_MAX: usize = 10_000;
+pub(crate) const CLIENTS_MAX: usize = 10_000;
 
-pub use crate::protocol::command::parse::PATTERN_BYTES_MAX;
+pub(crate) use crate::protocol::command::parse::PATTERN_BYTES_MAX;
 pub(super) use crate::protocol::command::parse::{NOT_INT32, PATTERN_TOO_LONG};
 
 /// The start-up settings of a Redis listener.

@@ -140,7 +140,7 @@ impl Shared {
     }
 
     /// Returns the limit on connected clients, capped by the limit on open files.
-    pub fn clients_max(&self) -> usize {
+    pub(crate) fn clients_max(&self) -> usize {
         self.clients_max.load(Ordering::Relaxed).min(crate::system::client_files())
     }
 
@@ -155,7 +155,7 @@ impl Shared {
     }
 
     /// Returns the source of tokens for deferred requests. Their outcomes are delivered to this event loop.
-    pub fn answers(&self) -> &Answers {
+    pub(crate) fn answers(&self) -> &Answers {
         &self.answers
     }
 

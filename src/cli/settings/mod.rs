@@ -304,7 +304,7 @@ pub struct Settings {
 /// Whether to look for peers on the LAN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum LookOnLan {
+pub(crate) enum LookOnLan {
     /// When there is a secret and other machines can reach this one.
     #[value(aliases = ["on", "yes", "true"])]
     Auto,
@@ -326,7 +326,7 @@ pub(super) enum HttpAuth {
 /// Yes or no.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum YesNo {
+pub(crate) enum YesNo {
     /// Yes.
     #[value(aliases = ["on", "true"])]
     Yes,
@@ -346,7 +346,7 @@ pub(super) enum OnOff {
 
 /// A host, or an address, with or without a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeerAddress {
+pub(crate) struct PeerAddress {
     pub(super) host: String,
     pub(super) port: u16,
 }
@@ -358,7 +358,7 @@ pub struct Interval(pub Duration);
 /// A positive number of peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "usize")]
-pub struct Fanout(pub usize);
+pub(crate) struct Fanout(pub usize);
 
 impl TryFrom<usize> for Fanout {
     type Error = &'static str;
@@ -384,7 +384,7 @@ impl FromStr for Fanout {
 /// How many members vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "usize")]
-pub struct Voters(pub usize);
+pub(crate) struct Voters(pub usize);
 
 impl TryFrom<usize> for Voters {
     type Error = String;

@@ -58,7 +58,7 @@ pub struct Change {
 }
 
 /// Keys with their events, in the order in which the events occurred.
-pub type Changes = Vec<(Key, Change)>;
+pub(crate) type Changes = Vec<(Key, Change)>;
 
 impl Change {
     /// The key was deleted.
@@ -124,7 +124,7 @@ impl Change {
 /// A decoded cell: the event, name and value that a client would recognize, without internal metadata. Reports of
 /// orphans and conflicts show cells in this form.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Told {
+pub(crate) struct Told {
     /// The Redis keyspace event for the cell, or `none` for an internal cell.
     pub change: &'static str,
     /// The hash field or member that the cell belongs to, if any.
@@ -136,7 +136,7 @@ pub struct Told {
 
 impl Told {
     /// Decodes a cell.
-    pub fn of(field: &Field, content: &Content) -> Self {
+    pub(crate) fn of(field: &Field, content: &Content) -> Self {
         let bytes = field.as_bytes();
         let role = if field.is_whole_key() { Role::Other } else { Role::of(bytes) };
         let name = match role {

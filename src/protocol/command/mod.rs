@@ -11,7 +11,7 @@
 //! | `change` | Keyspace events |
 
 pub(crate) mod adopt;
-pub mod change;
+pub(crate) mod change;
 pub(crate) mod context;
 pub(crate) mod direct;
 pub(crate) mod flush;

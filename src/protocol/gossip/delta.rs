@@ -59,14 +59,14 @@ use crate::protocol::store::Store;
 use crate::protocol::wire::chunk::ExchangeId;
 use crate::protocol::wire::message::RoundId;
 
-pub use crate::protocol::wire::chunk::{Captured, Chunk, Load, Progress};
+pub(crate) use crate::protocol::wire::chunk::{Captured, Chunk, Load, Progress};
 
 /// The maximum number of chunks in flight: enough to saturate a link while credit returns.
-pub const CREDIT_CHUNKS: u32 = 4;
+pub(crate) const CREDIT_CHUNKS: u32 = 4;
 
 /// The maximum number of multi-chunk deltas that a shard sends at once, and also that it receives. More would only
 /// compete with each other.
-pub const EXCHANGES_MAX: usize = 8;
+pub(crate) const EXCHANGES_MAX: usize = 8;
 
 /// An exchange is aborted once more than this many replacements for overwritten cells are queued.
 ///
@@ -79,11 +79,11 @@ const GAPS_MAX: usize = 64;
 
 /// The timeout after which an exchange with a silent peer is aborted. It is longer than any usable link takes for a
 /// chunk. Slow links extend it.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// How long a multi-chunk delta may be silent before this node requests deltas from other peers too. It is longer than
 /// credit takes to return on any usable link, and much shorter than [`PATIENCE`].
-pub const STALL: Duration = Duration::from_millis(500);
+pub(crate) const STALL: Duration = Duration::from_millis(500);
 
 /// How long a multi-chunk delta may be silent before another one starts with the same peer. The second delta shares the
 /// link, so on a slow link it only delays the first: a chunk takes 2 s at 1 Mbit/s.

@@ -14,7 +14,7 @@
 //! - `queries`: queries about whether a peer holds a write.
 //! - `lag`: how far this node is behind its peers.
 
-pub mod delta;
+pub(crate) mod delta;
 mod lag;
 mod link;
 pub(crate) mod overlay;

@@ -96,7 +96,7 @@ use crate::protocol::store::index::KeyId;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 
-pub use crate::protocol::store::claim::GRACE;
+pub(crate) use crate::protocol::store::claim::GRACE;
 pub(crate) use crate::protocol::store::claim::{ExpiryWatermarks, Purgeable};
 
 mod retraction;

@@ -44,7 +44,7 @@ const WRITE_CELLS_MAX: usize = 1_024;
 
 /// A cell of a backup.
 #[derive(Clone, PartialEq, Debug)]
-pub struct BackedUp(pub(crate) StoredCell);
+pub(crate) struct BackedUp(pub(crate) StoredCell);
 
 /// The number of a backup's cells that were restored, and that were skipped for each reason.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, serde::Serialize, serde::Deserialize)]
@@ -112,12 +112,12 @@ pub enum RestoreRefused {
 
 impl BackedUp {
     /// Returns the cell's approximate size in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.0.cell.bytes()
     }
 
     /// Whether the cell is a tombstone.
-    pub fn is_deletion(&self) -> bool {
+    pub(crate) fn is_deletion(&self) -> bool {
         self.0.cell.content == Content::Tombstone
     }
 }
@@ -140,7 +140,7 @@ impl Restored {
 ///
 /// # Errors
 /// If the bytes are not records of this version, or include a kind of record that backups never contain.
-pub fn cells(records: &[u8]) -> Result<Vec<BackedUp>, RecordError> {
+pub(crate) fn cells(records: &[u8]) -> Result<Vec<BackedUp>, RecordError> {
     let mut cells = Vec::new();
     let mut last = None;
     for record in record::read(records, &mut last) {
@@ -188,7 +188,7 @@ impl BackupHistory {
 }
 
 /// Appends cells to a backup's records.
-pub fn record(cells: Vec<BackedUp>, append: &mut Append) {
+pub(crate) fn record(cells: Vec<BackedUp>, append: &mut Append) {
     append.cells(cells.into_iter().map(|BackedUp(stored)| stored).collect());
 }
 

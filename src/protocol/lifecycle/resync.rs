@@ -35,7 +35,7 @@ const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a resyncing node waits for a full copy while all of its peers are resyncing too, or no other member is
 /// left.
-pub const LONELY_MAX: Duration = Duration::from_secs(30);
+pub(crate) const LONELY_MAX: Duration = Duration::from_secs(30);
 
 /// A replica's state for fetching a full copy, with or without a resync.
 #[derive(Debug, Default)]

@@ -34,20 +34,20 @@ use super::stamp::{Dot, Stamp};
 use super::time::WallTime;
 
 /// The longest key or field, in bytes: enough for any name, small enough to repeat in a message.
-pub const KEY_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const KEY_BYTES_MAX: usize = 64 * 1024;
 
 /// The longest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The most bytes of a write, which is never split: room for the longest key and value.
-pub const WRITE_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;
+pub(crate) const WRITE_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;
 
 /// The prefix of the store's internal keys, such as the roster. Clients' keys in databases other than 0 are also stored
 /// under it (see `database`). No client's key in database 0 begins with it.
 pub const RESERVED_PREFIX: &[u8] = b"\0quorumor";
 
 /// Whether a key of this name belongs to the store itself and to no client.
-pub fn is_reserved(key: &[u8]) -> bool {
+pub(crate) fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(RESERVED_PREFIX) && Database::of(key) == Database::DEFAULT
 }
 
@@ -64,13 +64,13 @@ const SEEN_ENTRY_BYTES: usize = 19;
 const DEBUG_VALUE_BYTES_MAX: usize = 64;
 
 /// The most earlier writes that one write may cover: many times what a client sends in one batch.
-pub const COVERS_MAX: u32 = 65_536;
+pub(crate) const COVERS_MAX: u32 = 65_536;
 
 /// The most origins in a [`Seen`].
 ///
 /// Only origins that wrote the same cell count, so the limit is rarely reached. Beyond it the smallest dots are
 /// dropped, and a write may wrongly be reported as concurrent.
-pub const SEEN_DOTS_MAX: usize = 64;
+pub(crate) const SEEN_DOTS_MAX: usize = 64;
 
 /// The name of a key: cheap to clone. Like a [`Field`], a short one needs no allocation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -240,7 +240,7 @@ impl Write {
     }
 
     /// Returns the dot of the last cell. It saturates on overflow, which no correct peer causes.
-    pub fn last_dot(&self) -> Dot {
+    pub(crate) fn last_dot(&self) -> Dot {
         let extra_cells = self.cells.len().saturating_sub(1) as u64;
         Dot { origin: self.stamp.origin, seq: self.seq.saturating_add(extra_cells) }
     }
@@ -257,7 +257,7 @@ impl Write {
     }
 
     /// Whether sizes and numbers are within what a correct peer sends.
-    pub fn is_well_formed(&self) -> bool {
+    pub(crate) fn is_well_formed(&self) -> bool {
         let are_cells_distinct = || {
             let names = self.cells.iter().map(|cell| (&cell.key, &cell.field));
             // Fast path: the cells are usually sorted.
@@ -343,7 +343,7 @@ impl Field {
     }
 
     /// Whether this field names the whole-key cell.
-    pub fn is_whole_key(&self) -> bool {
+    pub(crate) fn is_whole_key(&self) -> bool {
         matches!(self.0, Name::Short { length: 0, .. })
     }
 
@@ -475,7 +475,7 @@ impl Seen {
 
     /// Adds everything in `other`.
     #[inline]
-    pub fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         other.entries().iter().for_each(|entry| self.insert(*entry));
     }
 
@@ -490,7 +490,7 @@ impl Seen {
 
     /// Removes the entries that a write with this `dot` and the context `seen` already implies. Those are the entries
     /// that `seen` contains, and the entry of the write's own origin, whatever its sequence number.
-    pub fn forget(&mut self, dot: Dot, seen: &Self) {
+    pub(crate) fn forget(&mut self, dot: Dot, seen: &Self) {
         if let Some(dots) = &mut self.0 {
             dots.retain(|ours| ours.origin != dot.origin && !seen.contains(*ours));
             if dots.is_empty() {

@@ -35,31 +35,31 @@ pub struct ParseStrategyError {
 ///
 /// With more live peers than this, the writer pushes to only a few peers, the *relays*. Each relay forwards the write
 /// to the peers in one range of node ids, and batches the writes that arrive within `Config::relay_window`.
-pub const FANOUT_DEFAULT: usize = 16;
+pub(crate) const FANOUT_DEFAULT: usize = 16;
 
 /// The interval between the rounds that a node initiates.
-pub const INTERVAL_DEFAULT: Duration = Duration::from_secs(1);
+pub(crate) const INTERVAL_DEFAULT: Duration = Duration::from_secs(1);
 
 /// How far a peer's Lamport counter may be ahead of this node's before it is rejected.
 ///
 /// The limit lets an empty node join a shard that has seen 17 trillion writes, yet it takes a million such jumps to
 /// exhaust 64 bits.
-pub const LAMPORT_JUMP_MAX_DEFAULT: u64 = 1 << 44;
+pub(crate) const LAMPORT_JUMP_MAX_DEFAULT: u64 = 1 << 44;
 
 /// The bytes of one chunk of a delta, give or take one write: enough to amortise a message, few
 /// enough that applying it does not hold up clients for more than about a millisecond.
-pub const DELTA_BYTES_MAX_DEFAULT: usize = 256 * 1024;
+pub(crate) const DELTA_BYTES_MAX_DEFAULT: usize = 256 * 1024;
 
 /// How long a member may be away before it is retired: longer than a long weekend.
-pub const RETIRE_AFTER_DEFAULT: Duration = Duration::from_secs(72 * 60 * 60);
+pub(crate) const RETIRE_AFTER_DEFAULT: Duration = Duration::from_secs(72 * 60 * 60);
 
 /// The start-up wait: how long a starting node with configured peers holds client requests while it waits for a peer to
 /// report the mode. This is many times what a LAN needs, yet short enough for an operator who starts the only remaining
 /// machine.
-pub const HESITATION: Duration = Duration::from_secs(1);
+pub(crate) const HESITATION: Duration = Duration::from_secs(1);
 
 /// The target number of voters, if there are enough members. Any two of them may fail.
-pub const VOTERS_DEFAULT: usize = 5;
+pub(crate) const VOTERS_DEFAULT: usize = 5;
 
 /// When a node's writes become durable.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]

@@ -6,7 +6,7 @@
 //! which extends to the end of the pattern.
 
 /// Whether `text` matches `pattern` from its first to its last byte.
-pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
+pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut pattern, mut text) = (pattern, text);
     // The pattern and text after the last star. On a mismatch, matching resumes there, one byte further into the text.
     let mut retry: Option<(&[u8], &[u8])> = None;

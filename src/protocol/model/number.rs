@@ -34,7 +34,7 @@ pub(crate) enum FloatSumError {
 }
 
 /// Parses an integer as strictly as Redis does: no spaces, plus sign or leading zeros.
-pub fn integer(bytes: &[u8]) -> Option<i64> {
+pub(crate) fn integer(bytes: &[u8]) -> Option<i64> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let is_canonical = match digits {
         [b'0'] => bytes.len() == 1,
@@ -53,14 +53,14 @@ pub(crate) fn clamp_counter(sum: i128) -> i64 {
 }
 
 /// Parses a float, including a literal infinity. Rejects NaN and numbers that overflow.
-pub fn float(bytes: &[u8]) -> Option<f64> {
+pub(crate) fn float(bytes: &[u8]) -> Option<f64> {
     let number = parse_nearest_float(bytes)?;
     let overflows = number.is_infinite() && bytes.iter().any(u8::is_ascii_digit);
     (!overflows).then_some(number)
 }
 
 /// Parses a score or weight for a sorted set. Like `float`, but also rejects a number that would underflow to zero.
-pub fn exact_score(bytes: &[u8]) -> Option<f64> {
+pub(crate) fn exact_score(bytes: &[u8]) -> Option<f64> {
     let mut mantissa = bytes.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
     let is_zero = !mantissa.any(|digit| matches!(digit, b'1'..=b'9'));
     float(bytes).filter(|number| *number != 0.0 || is_zero)
@@ -68,7 +68,7 @@ pub fn exact_score(bytes: &[u8]) -> Option<f64> {
 
 /// Parses a bound of a score range, or a weight for `SORT`. Overflow gives infinity, and underflow or an empty string
 /// gives zero.
-pub fn range_end(bytes: &[u8]) -> Option<f64> {
+pub(crate) fn range_end(bytes: &[u8]) -> Option<f64> {
     if bytes.is_empty() { Some(0.0) } else { parse_nearest_float(bytes.trim_ascii_start()) }
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn add_floats(one: &[u8], other: &[u8]) -> Result<String, FloatSumErr
 }
 
 /// Formats a score as Redis does.
-pub fn score(number: f64) -> String {
+pub(crate) fn score(number: f64) -> String {
     match number {
         _ if number.is_nan() => "nan".to_owned(),
         f64::INFINITY => "inf".to_owned(),

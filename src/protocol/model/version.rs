@@ -25,16 +25,16 @@ use super::stamp::Dot;
 ///
 /// A healthy node has one or two. Beyond the bound an out-of-order push is dropped, and comes back
 /// with the next round once the gaps before it are filled.
-pub const RANGES_PUSHED_MAX: usize = 16_384;
+pub(crate) const RANGES_PUSHED_MAX: usize = 16_384;
 
 /// The most ranges, of all origins together, that a vector from a peer may have; 64 MiB of memory.
 ///
 /// Until a delta ends, its receiver gains only the dots of the cells that it was sent. Overwritten cells leave gaps
 /// between those, so a long delta can cause as many ranges as it has cells.
-pub const RANGES_MAX: usize = 4 << 20;
+pub(crate) const RANGES_MAX: usize = 4 << 20;
 
 /// The most origins a vector may name; one takes about 100 bytes.
-pub const ORIGINS_MAX: usize = 65_536;
+pub(crate) const ORIGINS_MAX: usize = 65_536;
 
 /// Generous estimates of the bytes that one origin and one range take in a message.
 const ORIGIN_WIRE_BYTES: usize = 16;
@@ -66,7 +66,7 @@ pub struct VersionVector {
 
 impl Intervals {
     /// All numbers from 1 to `last`; nothing if `last` is 0.
-    pub fn up_to(last: u64) -> Self {
+    pub(crate) fn up_to(last: u64) -> Self {
         if last == 0 { Self::default() } else { Self { ranges: Ranges::One([(1, last)]) } }
     }
 
@@ -76,7 +76,7 @@ impl Intervals {
     }
 
     /// The ranges, as inclusive bounds in ascending order.
-    pub fn ranges(&self) -> &[(u64, u64)] {
+    pub(crate) fn ranges(&self) -> &[(u64, u64)] {
         &self.ranges
     }
 
@@ -86,7 +86,7 @@ impl Intervals {
     }
 
     /// The greatest number up to which nothing is missing, or 0.
-    pub fn dense(&self) -> u64 {
+    pub(crate) fn dense(&self) -> u64 {
         self.ranges.first().map_or(0, |&(first, last)| if first == 1 { last } else { 0 })
     }
 
@@ -116,7 +116,7 @@ impl Intervals {
 
     /// Whether the numbers from `first` to `last` touch no existing range, so that adding them would create a new
     /// range.
-    pub fn splits(&self, first: u64, last: u64) -> bool {
+    pub(crate) fn splits(&self, first: u64, last: u64) -> bool {
         let (from, to) = self.touching_indexes(first, last);
         from == to
     }
@@ -145,7 +145,7 @@ impl Intervals {
     }
 
     /// Adds everything in `other`, in one pass over both.
-    pub fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         if let [(first, last)] = other.ranges[..] {
             return self.insert_range(first, last);
         }
@@ -180,7 +180,7 @@ impl Intervals {
     }
 
     /// The numbers of `self` that `other` lacks, as ranges in ascending order.
-    pub fn minus(&self, other: &Self) -> Vec<(u64, u64)> {
+    pub(crate) fn minus(&self, other: &Self) -> Vec<(u64, u64)> {
         if self == other {
             return Vec::new();
         }
@@ -220,7 +220,7 @@ impl Intervals {
 
 impl Intervals {
     /// The numbers in both.
-    pub fn intersection(&self, other: &Self) -> Self {
+    pub(crate) fn intersection(&self, other: &Self) -> Self {
         let mut both = Vec::new();
         let (mut ours, mut theirs) =
             (self.ranges.iter().peekable(), other.ranges.iter().peekable());
@@ -353,7 +353,7 @@ impl VersionVector {
     }
 
     /// Adds the dots of `origin` from `first` to `last`, both included.
-    pub fn insert_all(&mut self, origin: Origin, first: u64, last: u64) {
+    pub(crate) fn insert_all(&mut self, origin: Origin, first: u64, last: u64) {
         self.update_origin(origin, |held| held.insert_range(first, last));
     }
 
@@ -369,7 +369,7 @@ impl VersionVector {
     /// Whether a pushed write with these dots of `origin` can be added without exceeding [`RANGES_PUSHED_MAX`] or
     /// `ORIGINS_MAX`.
     #[inline]
-    pub fn leaves_room_for(&self, origin: Origin, (first, last): (u64, u64)) -> bool {
+    pub(crate) fn leaves_room_for(&self, origin: Origin, (first, last): (u64, u64)) -> bool {
         match self.origins.get(&origin) {
             Some(held) => held.ranges.len() < RANGES_PUSHED_MAX || !held.splits(first, last),
             None => self.origins.len() < ORIGINS_MAX,
@@ -377,7 +377,7 @@ impl VersionVector {
     }
 
     /// How many ranges there are, of all origins together.
-    pub fn ranges(&self) -> usize {
+    pub(crate) fn ranges(&self) -> usize {
         self.ranges
     }
 
@@ -387,14 +387,14 @@ impl VersionVector {
     }
 
     /// How many dots there are.
-    pub fn dots(&self) -> u64 {
+    pub(crate) fn dots(&self) -> u64 {
         let ranges = self.origins.values().flat_map(|held| held.ranges.iter());
         ranges.fold(0, |sum: u64, (first, last)| sum.saturating_add(last - first).saturating_add(1))
     }
 
     /// Returns a copy to send, truncated to the number of ranges that a peer accepts. Reporting fewer dots is always
     /// safe.
-    pub fn to_send(&self) -> Self {
+    pub(crate) fn to_send(&self) -> Self {
         let mut copy = self.clone();
         // After a resync, the vector may again list origins that a fold had dropped, and then have more origins than a
         // peer accepts. Leave out the surplus.
@@ -434,12 +434,12 @@ impl VersionVector {
     }
 
     /// How many origins there would be after merging `other`.
-    pub fn len_with(&self, other: &Self) -> usize {
+    pub(crate) fn len_with(&self, other: &Self) -> usize {
         self.len() + other.zip_by_origin(self).filter(|(_, _, ours)| ours.is_empty()).count()
     }
 
     /// Adds everything in `other`, in one pass over both.
-    pub fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         let mut theirs = other.origins.iter().peekable();
         let mut new_origins = Vec::new();
         for (origin, ours) in &mut self.origins {
@@ -460,7 +460,7 @@ impl VersionVector {
     }
 
     /// The dots in both.
-    pub fn intersection(&self, other: &Self) -> Self {
+    pub(crate) fn intersection(&self, other: &Self) -> Self {
         let both = self
             .zip_by_origin(other)
             .map(|(origin, ours, theirs)| (origin, ours.intersection(theirs)));
@@ -470,19 +470,19 @@ impl VersionVector {
     }
 
     /// Whether this vector contains every dot of `other`.
-    pub fn covers(&self, other: &Self) -> bool {
+    pub(crate) fn covers(&self, other: &Self) -> bool {
         other.zip_by_origin(self).all(|(_, theirs, ours)| theirs.minus(ours).is_empty())
     }
 
     /// The dots of `self` that `other` lacks, as ranges per origin, in ascending order.
-    pub fn minus(&self, other: &Self) -> Vec<(Origin, Vec<(u64, u64)>)> {
+    pub(crate) fn minus(&self, other: &Self) -> Vec<(Origin, Vec<(u64, u64)>)> {
         let lacking =
             self.zip_by_origin(other).map(|(origin, ours, theirs)| (origin, ours.minus(theirs)));
         lacking.filter(|(_, ranges)| !ranges.is_empty()).collect()
     }
 
     /// The dots of `self` that `other` lacks, as a vector.
-    pub fn without(&self, other: &Self) -> Self {
+    pub(crate) fn without(&self, other: &Self) -> Self {
         let mut rest = Self::default();
         for (origin, ranges) in self.minus(other) {
             rest.ranges += ranges.len();

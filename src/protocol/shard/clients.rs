@@ -258,7 +258,8 @@ impl Shard {
     }
 
     /// Sets the memory limit for cells and orphans, above which clients' writes are refused. `None` removes the limit.
-    pub fn limit_memory(&mut self, bytes_max: Option<usize>) {
+    #[cfg(test)]
+    pub(crate) fn limit_memory(&mut self, bytes_max: Option<usize>) {
         self.state.limit_memory(bytes_max);
     }
 
@@ -267,7 +268,11 @@ impl Shard {
     ///
     /// This is like `Shard::export_cells`, for a caller that encodes the cells itself. A key is never split across
     /// calls, because restoring it depends on all its cells.
-    pub fn back_up(&self, cursor: &Cursor, bytes_max: usize) -> (Vec<BackedUp>, Option<Cursor>) {
+    pub(crate) fn back_up(
+        &self,
+        cursor: &Cursor,
+        bytes_max: usize,
+    ) -> (Vec<BackedUp>, Option<Cursor>) {
         let splits_keys = false;
         let (cells, next) = self.state.store().export_cells(cursor, bytes_max, splits_keys);
         // Leave out the keys that a flush has hidden, and the reserved key that records the flush.
@@ -278,7 +283,7 @@ impl Shard {
     }
 
     /// Restores about `bytes_max` bytes from the front of a backup, key by key. Removes those cells from the queue, and
-    /// adds the results to `counts`. The queue must be in the order of [`cells`](crate::protocol::restore::cells).
+    /// adds the results to `counts`. The queue must be in the order of [`cells`](crate::protocol::lifecycle::restore::cells).
     ///
     /// # Errors
     /// `RestoreRefused::Strong` if the replica does not execute writes by itself now. That is so in strong mode, but
@@ -286,7 +291,7 @@ impl Shard {
     ///
     /// Another error if it cannot write a cell that it lacks. Earlier keys are then restored and counted. The failing
     /// key is removed from the queue, and may be partly restored if it has many cells.
-    pub fn restore(
+    pub(crate) fn restore(
         &mut self,
         now: Time,
         cells: &mut VecDeque<BackedUp>,
@@ -316,7 +321,7 @@ impl Shard {
     }
 
     /// Sets whether the shard emits an event for each change of a key.
-    pub fn tell_changes(&mut self, enabled: bool) {
+    pub(crate) fn tell_changes(&mut self, enabled: bool) {
         if self.state.watch_changes(enabled) {
             self.expiry.start_expiry_events(&self.state);
         }

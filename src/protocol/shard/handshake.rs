@@ -470,7 +470,7 @@ impl Shard {
 
     /// Whether a live peer has reported that it waits for a full copy: it is resyncing, or fetches this node's copy for
     /// a join.
-    pub fn peer_wants_full_copy(&self, peer: NodeId) -> bool {
+    pub(crate) fn peer_wants_full_copy(&self, peer: NodeId) -> bool {
         self.view().is_peer_resyncing(peer)
     }
 

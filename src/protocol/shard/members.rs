@@ -28,7 +28,7 @@ impl Shard {
     }
 
     /// Whether a member was refused because the roster is full.
-    pub fn is_roster_full(&self) -> bool {
+    pub(crate) fn is_roster_full(&self) -> bool {
         self.roster.is_full()
     }
 
@@ -36,7 +36,7 @@ impl Shard {
     ///
     /// Gossip is accepted only from the incarnation that sent the peer's last handshake. That handshake has also
     /// decided whether this node accepts the peer's writes, and whether it sends writes to the peer.
-    pub fn admits(&self, peer: NodeId, origin: Origin, message: &Message) -> bool {
+    pub(crate) fn admits(&self, peer: NodeId, origin: Origin, message: &Message) -> bool {
         let live_link = match message {
             // A shard without a roster uses no handshakes.
             _ if !self.state.config().roster => return true,
@@ -75,7 +75,7 @@ impl Shard {
     }
 
     /// Returns when this node noticed that a member became unreachable.
-    pub fn away_since(&self, node: NodeId) -> Option<Time> {
+    pub(crate) fn away_since(&self, node: NodeId) -> Option<Time> {
         self.roster.absent_since(node)
     }
 

@@ -205,7 +205,7 @@ impl Shard {
     }
 
     /// How many deltas are being sent and how many received.
-    pub fn exchanges(&self) -> (usize, usize) {
+    pub(crate) fn exchanges(&self) -> (usize, usize) {
         self.gossip.exchange_counts()
     }
 
@@ -617,7 +617,7 @@ impl Shard {
 
     /// Whether the node's cells and orphans have reached the memory limit, or twice the limit while eviction can free
     /// memory. Peers' writes are still accepted, or this node would never converge with them.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.state.is_full()
     }
 
@@ -628,13 +628,13 @@ impl Shard {
     }
 
     /// Writes this node's incarnations and reserved Lamport counters to one of its own snapshots.
-    pub fn export_life(&self, append: &mut Append) {
+    pub(crate) fn export_life(&self, append: &mut Append) {
         self.roster.export_ended(append);
         self.state.export_incarnation(append)
     }
 
     /// Writes the Lamport counter, version vector and horizon to a snapshot: the state other than the cells.
-    pub fn export_head(&self, append: &mut Append) {
+    pub(crate) fn export_head(&self, append: &mut Append) {
         self.state.export_head(append)
     }
 
@@ -642,7 +642,7 @@ impl Shard {
     /// at the end.
     ///
     /// Cells may change between two calls. Those changes are in the journal, which must be replayed after the snapshot.
-    pub fn export_cells(
+    pub(crate) fn export_cells(
         &self,
         cursor: &Cursor,
         bytes_max: usize,
@@ -657,7 +657,7 @@ impl Shard {
     }
 
     /// Returns when the pushes that are delayed for batching are due. [`Shard::finish`] then sends them.
-    pub fn speaks_at(&self) -> Option<Time> {
+    pub(crate) fn speaks_at(&self) -> Option<Time> {
         self.gossip.pushes_due_at()
     }
 
@@ -673,7 +673,7 @@ impl Shard {
 
     /// Returns how many of this replica's writes a live peer lacked according to its last digest, and when that digest
     /// arrived. Returns `None` before the first digest.
-    pub fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
+    pub(crate) fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
         self.gossip.lag(peer)
     }
 }

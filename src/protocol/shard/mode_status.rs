@@ -26,7 +26,7 @@ impl Shard {
     }
 
     /// Returns how this replica currently handles requests. `Posture` is the public form of the service state.
-    pub fn posture(&self) -> Posture {
+    pub(crate) fn posture(&self) -> Posture {
         self.service().into()
     }
 
@@ -36,51 +36,51 @@ impl Shard {
     }
 
     /// The status of the log and the mode at this member.
-    pub fn strong_status(&self) -> StrongStatus {
+    pub(crate) fn strong_status(&self) -> StrongStatus {
         self.strong.status(self.view())
     }
 
     /// Returns this voter's position in the log: its strong epoch, the number of slots that it has applied, and the
     /// fingerprint of its unexpired client data. All voters have the same fingerprint at the same slot.
-    pub fn log_point(&self) -> Option<(Epoch, u64, Fingerprint)> {
+    pub(crate) fn log_point(&self) -> Option<(Epoch, u64, Fingerprint)> {
         self.strong.log().applied_state(&self.state, self.strong.hard_state())
     }
 
     /// Writes the hard state to a snapshot. Orphans are exported separately. Returns the consensus library's current
     /// records, which the caller adds to the snapshot later with `LogRecords::export`.
-    pub fn export_strong(&self, append: &mut Append) -> LogRecords {
+    pub(crate) fn export_strong(&self, append: &mut Append) -> LogRecords {
         self.strong.log().export(self.strong.hard_state(), append)
     }
 
     /// Whether this member has the links that it needs to serve requests. In strong mode a voter needs a majority of
     /// the voters, and a member that forwards its requests needs only one voter.
-    pub fn reaches_voters(&self) -> bool {
+    pub(crate) fn reaches_voters(&self) -> bool {
         self.strong.reaches_voters(self.view())
     }
 
     /// Whether this member makes client requests wait until strong mode begins.
-    pub fn awaits_strong(&self) -> bool {
+    pub(crate) fn awaits_strong(&self) -> bool {
         self.strong.switch().awaits_strong(self.view())
     }
 
     /// Returns the former members that are still in the voter set, because there is no quorum to remove them.
-    pub fn votes_of_gone(&self) -> Vec<NodeId> {
+    pub(crate) fn votes_of_gone(&self) -> Vec<NodeId> {
         voters::unremovable_voters(self.view())
     }
 
     /// Whether the cluster has exactly two active members, and both vote or are about to.
-    pub fn has_two_voters(&self) -> bool {
+    pub(crate) fn has_two_voters(&self) -> bool {
         voters::has_two_voters(self.view())
     }
 
     /// Whether the log still needs this member's vote.
-    pub fn has_vote(&self) -> bool {
+    pub(crate) fn has_vote(&self) -> bool {
         voters::is_vote_needed(self.view())
     }
 
     /// Returns the other voters that are down, if stopping this voter too would lose the quorum. Otherwise the list is
     /// empty.
-    pub fn voters_missed(&self) -> Vec<NodeId> {
+    pub(crate) fn voters_missed(&self) -> Vec<NodeId> {
         voters::down_voters_if_vote_is_critical(self.view())
     }
 

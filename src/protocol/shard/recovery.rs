@@ -148,7 +148,7 @@ impl Recovery {
 
     /// Reports that some records were lost. The shard serves the remaining data, and resyncs as soon as it reaches a
     /// peer that can supply the rest. A voter no longer knows its earlier votes, so it rejoins under a new voter id.
-    pub fn doubt(&mut self) {
+    pub(crate) fn doubt(&mut self) {
         self.is_damaged = true;
         self.lacks_log_records = true;
     }
@@ -163,7 +163,7 @@ impl Recovery {
     /// # Errors
     /// If the bytes are not records of this version: another version wrote them, or they have damage that no checksum
     /// detected. No further records should then be applied.
-    pub fn apply(&mut self, records: &[u8]) -> Result<(), RecordError> {
+    pub(crate) fn apply(&mut self, records: &[u8]) -> Result<(), RecordError> {
         let journal_piece = self.decoder.decode(records)?;
         self.apply_journal_piece(journal_piece);
         Ok(())
@@ -400,7 +400,7 @@ impl Recovery {
     /// Returns the shard, and the records that must be durable before it handles any input.
     ///
     /// The origin and incarnation in `config` are ignored, and derived from the records and `random` instead.
-    pub fn into_shard(mut self, mut config: Config, random: u32) -> (Shard, Append) {
+    pub(crate) fn into_shard(mut self, mut config: Config, random: u32) -> (Shard, Append) {
         let had_data_before_resync = self.restore_stashed_state();
         let was_resyncing = had_data_before_resync.is_some();
         let incarnation = incarnation_after(

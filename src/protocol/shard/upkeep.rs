@@ -59,7 +59,7 @@ impl Shard {
     }
 
     /// Stamps client writes with `clock` from now on.
-    pub fn use_clock(&mut self, clock: Clock) {
+    pub(crate) fn use_clock(&mut self, clock: Clock) {
         self.state.use_clock(clock);
         self.update_hybrid_clock(self.state.now());
     }

@@ -23,7 +23,7 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::wire::event::Notice;
 
 /// How far a node's physical time may be from the cluster's: far more than NTP leaves on a LAN.
-pub const DRIFT_MAX: Duration = Duration::from_millis(500);
+pub(crate) const DRIFT_MAX: Duration = Duration::from_millis(500);
 
 /// How far the counter may be ahead of the physical time before the node warns. It leaves a wide margin, because two
 /// clocks may be twice `DRIFT_MAX` apart, and a restart skips about a second of counters.

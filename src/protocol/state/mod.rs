@@ -12,7 +12,7 @@
 
 mod arrivals;
 mod changes;
-pub mod clock;
+pub(crate) mod clock;
 mod durable;
 mod folded;
 #[cfg(test)]
@@ -23,7 +23,7 @@ pub(crate) mod peer_clocks;
 mod resync;
 mod validation;
 pub(crate) mod waiters;
-pub mod why;
+pub(crate) mod why;
 
 pub(crate) use durable::LamportReservation;
 #[cfg(test)]

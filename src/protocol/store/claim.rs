@@ -135,7 +135,7 @@ pub(crate) const WATERMARKS_KEY: &[u8] = b"\0quorumor/passed";
 
 /// How long a key is kept after it expires, unless a member is short of memory. It exceeds both the clock skew within a
 /// cluster and the backward steps of clock synchronization.
-pub const GRACE: Duration = Duration::from_secs(60);
+pub(crate) const GRACE: Duration = Duration::from_secs(60);
 
 /// Whether `key` is the key that stores the watermarks.
 pub(crate) fn is_watermarks_key(key: &[u8]) -> bool {

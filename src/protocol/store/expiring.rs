@@ -204,7 +204,7 @@ impl Store {
     }
 
     /// Returns the number of keys that are visible at `now`.
-    pub fn keys_shown(&self, now: WallTime) -> usize {
+    pub(crate) fn keys_shown(&self, now: WallTime) -> usize {
         // During an asynchronous flush, `keys_live` still includes the flushed keys that are not deleted yet.
         if self.is_flushing() {
             Database::all()
@@ -217,12 +217,12 @@ impl Store {
     }
 
     /// Returns the number of stored keys that have a deadline, expired or not.
-    pub fn keys_with_deadline(&self) -> usize {
+    pub(crate) fn keys_with_deadline(&self) -> usize {
         self.indexes.deadlines.len()
     }
 
     /// Returns the number of keys that are visible at `now` and have a deadline.
-    pub fn keys_ending(&self, now: WallTime) -> usize {
+    pub(crate) fn keys_ending(&self, now: WallTime) -> usize {
         let deadlines = &self.indexes.deadlines;
         if self.is_flushing() {
             let counts = Database::all().map(|database| self.key_counts_in(database, now));

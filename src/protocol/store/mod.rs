@@ -129,7 +129,7 @@ const DISPLACED_CAPACITY: usize = 4_096;
 
 /// A position in an iteration over all stored cells, in the order of the key IDs.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Cursor {
+pub(crate) struct Cursor {
     /// The key ID.
     slot: u64,
     /// The last cell returned of that key. It is not serialized, because a cursor that points into the middle of a key
@@ -158,7 +158,7 @@ pub struct Loser {
 
 /// The result of merging one cell of a write.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Merged {
+pub(crate) enum Merged {
     /// The new version is now stored.
     Won {
         /// The versions that conflict with the new one. Normally they have lost: it replaced them although its writer
@@ -285,7 +285,7 @@ impl Store {
     }
 
     /// Returns the hash of all live cells, excluding keys that have expired at all members.
-    pub fn fingerprint(&self) -> Fingerprint {
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
         let mut fingerprint = self.indexes.fingerprint;
         fingerprint.remove(self.indexes.deadlines.excluded_sum().0);
         fingerprint
@@ -372,7 +372,7 @@ impl Store {
 
     /// Estimates the memory that the cells and their indexes take, excluding the sort orders that reads build for large
     /// keys.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.key_ids.structure_bytes() + self.indexes.content_bytes + self.indexes.tombstone_bytes
     }
 
@@ -393,7 +393,7 @@ impl Store {
     /// Merges one cell of the write with `stamp`. The cell's dot is (`stamp.origin`, `seq`).
     ///
     /// The dots of the cells that it replaces or covers are added to `Store::displaced`.
-    pub fn merge(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) -> Merged {
+    pub(crate) fn merge(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) -> Merged {
         let CellWrite { key, field, content, seen } = cell;
         let is_last_of_key = true;
         self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last_of_key)

@@ -74,9 +74,10 @@ use crate::protocol::wire::hard_state::HardState;
 use requests::Requests;
 
 pub use crate::protocol::wire::ledger::Call;
+pub use crate::protocol::wire::ledger::InitialConfig;
+pub(crate) use crate::protocol::wire::ledger::VOTERS_MAX;
 pub use crate::protocol::wire::ledger::Voter;
-pub use crate::protocol::wire::ledger::{InitialConfig, VOTERS_MAX};
-pub use crate::protocol::wire::orphan::Orphan;
+pub(crate) use crate::protocol::wire::orphan::Orphan;
 pub use crate::protocol::wire::outcome::Refusal;
 pub use crate::protocol::wire::strong_message::GroupInfo;
 pub use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
@@ -85,7 +86,8 @@ pub use crate::protocol::wire::switch::{SwitchOrder, Switched};
 pub(crate) use generation::{BackupSource, RecoveryPlan, RecoveryRefused};
 pub(crate) use log::CLOCK_JUMP_MILLISECONDS_MIN;
 
-pub use log::{LogRecords, StrongStatus, VoterStatus};
+pub(crate) use log::LogRecords;
+pub use log::{StrongStatus, VoterStatus};
 pub(crate) use recall::is_consensus;
 pub(crate) use restoring::RestoreBatch;
 pub use service::Posture;

@@ -29,7 +29,7 @@ pub use super::outcome::Token;
 
 /// The most bytes of writes in one push on the push stream. A larger write, or a larger message of strong mode, gets a
 /// stream of its own.
-pub const PUSH_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const PUSH_BYTES_MAX: usize = 64 * 1024;
 
 /// Something for a shard to handle.
 #[derive(Debug)]

@@ -48,7 +48,7 @@ pub fn encode(envelope: &Envelope) -> Vec<u8> {
 }
 
 /// Encodes a message into `bytes`, replacing the buffer's contents.
-pub fn encode_into(envelope: &Envelope, bytes: &mut Vec<u8>) {
+pub(crate) fn encode_into(envelope: &Envelope, bytes: &mut Vec<u8>) {
     bytes.clear();
     bytes.reserve(CHECKSUM_BYTES + envelope.message.bytes());
     bytes.extend([0; CHECKSUM_BYTES]);

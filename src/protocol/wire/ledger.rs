@@ -46,7 +46,7 @@ use crate::protocol::wire::cutoff::{Author, Cutoffs, Term};
 use crate::protocol::wire::ticket::{Sessions, Ticket};
 
 /// The maximum number of voters. More would make writes slower, for little gain in safety.
-pub const VOTERS_MAX: usize = 9;
+pub(crate) const VOTERS_MAX: usize = 9;
 
 /// The approximate encoding overhead of a call beyond its operation, and of an entry beyond its calls.
 const CALL_BYTES_EXTRA: usize = 32;

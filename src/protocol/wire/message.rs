@@ -88,7 +88,7 @@ pub struct Member {
 
 /// The maximum size of a pub/sub message that is sent to peers, including its channel. It fits into one frame of a
 /// long-lived stream, with room to spare.
-pub const PUBLISHED_BYTES_MAX: usize = 1_000_000;
+pub(crate) const PUBLISHED_BYTES_MAX: usize = 1_000_000;
 
 /// A message that a client publishes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -248,7 +248,7 @@ impl Message {
     }
 
     /// Whether the message has cells to be applied.
-    pub fn brings_writes(&self) -> bool {
+    pub(crate) fn brings_writes(&self) -> bool {
         matches!(self, Self::Push { .. } | Self::Delta { .. })
     }
 

@@ -7,15 +7,15 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 
 /// A write that was set aside, and is hidden until it is applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Orphan {
+pub(crate) struct Orphan {
     /// The write's original stamp.
-    pub stamp: Stamp,
+    pub(crate) stamp: Stamp,
     /// The dot of its cell.
-    pub dot: Dot,
+    pub(crate) dot: Dot,
     /// The cell.
-    pub cell: CellWrite,
+    pub(crate) cell: CellWrite,
     /// Whether the write has since been applied.
-    pub adopted: bool,
+    pub(crate) adopted: bool,
 }
 
 impl Orphan {

@@ -33,7 +33,7 @@ use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
 
 /// The version of the record format, stored at the start of every incarnation. Older versions can be read too.
-pub const RECORD_VERSION: u32 = 3;
+pub(crate) const RECORD_VERSION: u32 = 3;
 
 /// The version that a backup names if it may have the cells of wire level 31, which older releases would misread. Its
 /// records are encoded alike. A data directory needs no such version, because it records its level.
@@ -50,7 +50,7 @@ const CELL_RUN_BYTES_MAX: usize = 1 << 20;
 const PIECE_BYTES_MIN: usize = 1 << 20;
 
 /// The maximum size of a piece, and so of one append to the journal: the largest cell plus the rest of its piece.
-pub const PIECE_BYTES_MAX: usize = 72 << 20;
+pub(crate) const PIECE_BYTES_MAX: usize = 72 << 20;
 
 /// By how many bytes `check_pieces` lets a piece exceed its longest record. This is the room that `PIECE_BYTES_MAX`
 /// leaves beside the largest value. A longer piece shows that some code adds records without ever ending the piece.
@@ -253,7 +253,7 @@ struct RunCell {
 
 impl Append {
     /// Clears the records and flags. Keeps the buffer for reuse unless it is large.
-    pub fn reuse(&mut self) {
+    pub(crate) fn reuse(&mut self) {
         if self.records.capacity() > REUSED_BYTES_MAX {
             self.records = Vec::new();
         }
@@ -523,7 +523,7 @@ impl Append {
 
     /// Takes the buffer if it is a single piece of more than `bytes_min` bytes, so that it can be passed on without a
     /// copy.
-    pub fn take_large(&mut self, bytes_min: usize) -> Option<Vec<u8>> {
+    pub(crate) fn take_large(&mut self, bytes_min: usize) -> Option<Vec<u8>> {
         let has_no_later_records =
             self.piece_ends.last().is_none_or(|end| *end == self.records.len());
         let is_single_piece = has_no_later_records && self.piece_ends.len() <= 1;
@@ -536,7 +536,7 @@ impl Append {
     /// Returns the pieces. The caller must make each durable atomically, in order, and with nothing between them.
     ///
     /// A piece exceeds its longest record by a few megabytes at most, and never exceeds [`PIECE_BYTES_MAX`].
-    pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         let ends = self.piece_ends.iter().copied().chain([self.records.len()]);
         let mut from = 0;
         ends.filter_map(move |end| {
@@ -554,7 +554,7 @@ impl Append {
     /// # Panics
     /// If a piece is too long, which means that some code added many records without calling `allow_split` or
     /// `continue_unit`.
-    pub fn check_pieces(&self) {
+    pub(crate) fn check_pieces(&self) {
         for piece in self.pieces() {
             let mut rest = piece;
             let record_lengths = std::iter::from_fn(|| {

@@ -6,7 +6,7 @@
 //! some of the writes made meanwhile. `catch_up` first waits for the writes that only other nodes hold.
 //!
 //! A backup can be restored in two ways. [`Restore`] writes into a running node, by the rules of
-//! [`crate::protocol::restore`]. [`make_directory`] creates a data directory that keeps the stamps and dots, under a
+//! [`crate::protocol::lifecycle::restore`]. [`make_directory`] creates a data directory that keeps the stamps and dots, under a
 //! new node identity.
 //!
 //! In a partitioned cluster, the submodule `collect` reads all shards for a backup, and `distribute` writes to them for

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::protocol::model::time::Time;
 
-/// The kinds of messages that are counted: those of [`crate::protocol::message::Message::kind`], and the frames of
+/// The kinds of messages that are counted: those of [`crate::protocol::wire::message::Message::kind`], and the frames of
 /// routing, of reports of reads, and of transfers.
 const KINDS: [&str; 16] = [
     "push", "open", "digest", "delta", "credit", "decline", "ask", "answer", "members", "greet",

@@ -42,7 +42,7 @@ struct HandlerEntry {
 }
 
 /// Issues tokens for requests that the shard answers later, and passes those answers to a callback.
-pub struct Answers {
+pub(crate) struct Answers {
     /// The lowest token of this handler.
     first_token: u64,
     /// The offset of the next token from `first_token`.
@@ -53,7 +53,7 @@ pub struct Answers {
 
 impl Answers {
     /// Returns a token that was never used before.
-    pub fn token(&self) -> Token {
+    pub(crate) fn token(&self) -> Token {
         Token(self.first_token + self.next_offset.fetch_add(1, Ordering::Relaxed))
     }
 }

@@ -328,7 +328,7 @@ impl Node {
         Backup::begin(self.admin(), only_own_replicas, Arc::clone(&self.0) as _)
     }
 
-    /// Begins to restore a backup into this node, by the rules of [`crate::protocol::restore`].
+    /// Begins to restore a backup into this node, by the rules of `protocol::lifecycle::restore`.
     pub fn restore(&self) -> Restore {
         Restore::begin(self.admin(), Arc::clone(&self.0) as _)
     }
@@ -354,7 +354,7 @@ impl Node {
 
     /// Publishes messages to all peers, and to all local listeners other than `except`.
     ///
-    /// A message longer than [`PUBLISHED_BYTES_MAX`](crate::protocol::message::PUBLISHED_BYTES_MAX) is delivered only
+    /// A message longer than `PUBLISHED_BYTES_MAX` is delivered only
     /// locally.
     #[doc(hidden)]
     pub fn publish(&self, messages: Vec<Published>, except: Option<&Arc<Listener>>) {

@@ -168,7 +168,7 @@ impl<'a> ShardGuard<'a> {
         self.guarded.shard.is_local()
     }
 
-    /// Sets the node's memory limit, above which clients' writes are refused; see [`Shard::limit_memory`].
+    /// Sets the node's memory limit, above which clients' writes are refused.
     pub fn limit_memory(&mut self, bytes_max: Option<usize>) {
         self.replica.limit_memory(&mut self.guarded, bytes_max);
     }

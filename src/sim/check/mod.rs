@@ -78,7 +78,7 @@ pub struct Violation {
 
 /// All checkers of a run. See the module's documentation.
 #[derive(Debug)]
-pub struct Checks {
+pub(crate) struct Checks {
     oracle: Oracle,
     visibility: VisibilityChecker,
     vectors: VectorChecker,
@@ -159,7 +159,7 @@ impl fmt::Display for Violation {
 
 impl Checks {
     /// Creates the checkers for a world that has not started yet.
-    pub fn new(world: &World) -> Self {
+    pub(crate) fn new(world: &World) -> Self {
         let nodes = world.plan().nodes;
         Self {
             oracle: Oracle::new(nodes),
@@ -185,12 +185,12 @@ impl Checks {
     }
 
     /// How many cells of acknowledged writes were lost with the last node that had them, including overwritten cells.
-    pub fn writes_died(&self) -> usize {
+    pub(crate) fn writes_died(&self) -> usize {
         self.durability.cells_lost()
     }
 
     /// How many client writes the oracle has recorded, including those whose replies have not reached their clients.
-    pub fn writes(&self) -> usize {
+    pub(crate) fn writes(&self) -> usize {
         self.oracle.writes().len()
     }
 
@@ -198,7 +198,7 @@ impl Checks {
     ///
     /// # Errors
     /// When a message carries a cell that no client wrote.
-    pub fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Violation> {
+    pub(crate) fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Violation> {
         let result = self.predict(world, happening);
         self.unless_muted(world, result)
     }
@@ -207,7 +207,7 @@ impl Checks {
     ///
     /// # Errors
     /// The first invariant that is violated.
-    pub fn after(&mut self, world: &World) -> Result<(), Violation> {
+    pub(crate) fn after(&mut self, world: &World) -> Result<(), Violation> {
         if let Some(node) = self.expected.stopped_node {
             self.on_crash(world, node);
         }
@@ -260,7 +260,7 @@ impl Checks {
     ///
     /// # Errors
     /// The first invariant that is violated.
-    pub fn finish(&self, world: &World) -> Result<(), Violation> {
+    pub(crate) fn finish(&self, world: &World) -> Result<(), Violation> {
         self.unless_muted(world, same::check(world, &self.oracle))?;
         let keys: Vec<usize> = self.oracle.keys().map(|(key_number, _)| key_number).collect();
         for (node, _) in world.shards() {
@@ -273,7 +273,7 @@ impl Checks {
     ///
     /// # Errors
     /// When nodes sent anything but the opening messages of rounds.
-    pub fn quiet(&self, world: &World) -> Result<(), Violation> {
+    pub(crate) fn quiet(&self, world: &World) -> Result<(), Violation> {
         self.unless_muted(world, same::check_quiet(world))
     }
 

@@ -134,7 +134,8 @@ impl History {
     ///
     /// # Panics
     /// As [`Self::answer`].
-    pub fn answer_at(
+    #[cfg(test)]
+    pub(crate) fn answer_at(
         &mut self,
         operation: OperationId,
         answer: Answer,

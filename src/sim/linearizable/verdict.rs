@@ -33,7 +33,8 @@ pub struct Violation {
 
 impl Verdict {
     /// Whether every answer is explained.
-    pub fn is_linearizable(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_linearizable(&self) -> bool {
         matches!(self, Self::Linearizable)
     }
 

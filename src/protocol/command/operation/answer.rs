@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The maximum size of an answer. An operation whose answer would be larger is refused and has no effect.
-pub const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(crate) const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The maximum number of elements that a random choice with repetition returns, such as `SRANDMEMBER` with a negative
 /// count.

@@ -702,4 +702,4 @@ pub(in crate::protocol::command) fn check_names<T: AsRef<[u8]>>(
 
 /// The maximum number of keys in one `SCAN` page before filtering, whatever its `COUNT` hint. `KEYS` in the listener
 /// also releases the shard's lock after this many. Visiting that many keys takes under a millisecond.
-pub const SCANNED_MAX: usize = 1_000;
+pub(crate) const SCANNED_MAX: usize = 1_000;

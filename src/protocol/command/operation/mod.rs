@@ -83,10 +83,11 @@ pub(in crate::protocol::command) use random::StableRng;
 pub(crate) use rules::MergeRules;
 pub(in crate::protocol::command) use text::write as write_text;
 
-pub use crate::protocol::model::number::{exact_score, float, integer, range_end, score};
+pub(crate) use crate::protocol::model::number::{exact_score, float, integer, range_end, score};
 pub use crate::protocol::store::Version;
-pub use answer::{ANSWER_BYTES_MAX, Answer, Refused, Why};
-pub use execution::SCANNED_MAX;
+pub(crate) use answer::ANSWER_BYTES_MAX;
+pub use answer::{Answer, Refused, Why};
+pub(crate) use execution::SCANNED_MAX;
 pub use hashes::Hash;
 pub use keys::{Ends, Inside, Keys, Only};
 pub use lists::{End, Lists};
@@ -96,10 +97,10 @@ pub use sorted::{By, Name, Score, Sorted, Toward};
 pub use text::{Expiry, Text, When};
 
 /// The longest string that an operation may create. It is a cell's size limit, whereas Redis allows half a gigabyte.
-pub const TEXT_BYTES_MAX: usize = crate::protocol::model::cell::VALUE_BYTES_MAX;
+pub(crate) const TEXT_BYTES_MAX: usize = crate::protocol::model::cell::VALUE_BYTES_MAX;
 
 /// The maximum number of operations in one batch: far more than clients usually send between `MULTI` and `EXEC`.
-pub const BATCH_MAX: usize = 65_536;
+pub(crate) const BATCH_MAX: usize = 65_536;
 
 /// The initial buffer size for an encoded operation. Most operations fit, and so need only one allocation.
 const INITIAL_CAPACITY: usize = 192;
@@ -411,7 +412,7 @@ pub fn read(reader: &Reader, operation: &Operation<'_>, moment: Moment) -> Optio
 }
 
 /// Executes an operation as a dry run: returns the answer that it would get in strong mode, and discards its cells.
-pub fn look(store: &Store, operation: &Operation<'_>, moment: Moment) -> Answer {
+pub(crate) fn look(store: &Store, operation: &Operation<'_>, moment: Moment) -> Answer {
     let read = read(store.reader(), operation, moment);
     read.unwrap_or_else(|| execute(store, operation, moment, Mode::Strong, Origin(0)).answer)
 }

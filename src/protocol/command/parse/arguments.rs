@@ -98,7 +98,7 @@ impl<'a> FromIterator<&'a [u8]> for OwnedArguments {
 }
 
 /// Parses an integer as Redis' `string2ll` does: no sign other than `-`, no whitespace and no leading zeros.
-pub fn integer(digits: &[u8]) -> Option<i64> {
+pub(crate) fn integer(digits: &[u8]) -> Option<i64> {
     let (negative, magnitude) = match digits.strip_prefix(b"-") {
         Some(magnitude) => (true, magnitude),
         None => (false, digits),

@@ -20,14 +20,15 @@ mod text;
 
 use smallvec::SmallVec;
 
-pub use arguments::{Arguments, integer};
+pub use arguments::Arguments;
+pub(crate) use arguments::integer;
 pub(crate) use arguments::{OwnedArguments, Span};
 pub(super) use lists::{end_at, list_pop_at};
 pub(crate) use lookup::supported_command;
 pub use lookup::{Refusal, find};
 pub(super) use reader::CommandRequest;
 pub(in crate::protocol::command) use reader::DirectResult;
-pub use reader::PATTERN_BYTES_MAX;
+pub(crate) use reader::PATTERN_BYTES_MAX;
 pub(crate) use reader::{CommandError, NOT_INT32, PATTERN_TOO_LONG};
 pub use spec::{Command, Flags, Group, Verb};
 pub(crate) use spec::{Movable, Run};

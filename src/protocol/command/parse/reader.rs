@@ -17,7 +17,7 @@ use crate::protocol::store::Kind;
 
 /// The maximum length of a glob pattern. Matching takes up to pattern length times text length steps, so a pattern of
 /// megabytes against long keys would block all other clients. Redis has no limit.
-pub const PATTERN_BYTES_MAX: usize = 4096;
+pub(crate) const PATTERN_BYTES_MAX: usize = 4096;
 
 /// The error for a pattern that exceeds `PATTERN_BYTES_MAX`.
 pub(crate) const PATTERN_TOO_LONG: &str = "ERR pattern is longer than 4096 bytes";

@@ -158,31 +158,31 @@ pub struct Flags(u16);
 
 impl Flags {
     /// No flags.
-    pub const NONE: Self = Self(0);
+    pub(crate) const NONE: Self = Self(0);
     /// May change keys.
-    pub const WRITE: Self = Self(1);
+    pub(crate) const WRITE: Self = Self(1);
     /// Never changes keys.
-    pub const READONLY: Self = Self(1 << 1);
+    pub(crate) const READONLY: Self = Self(1 << 1);
     /// May need more memory.
-    pub const DENYOOM: Self = Self(1 << 2);
+    pub(crate) const DENYOOM: Self = Self(1 << 2);
     /// Is an administrative command.
-    pub const ADMIN: Self = Self(1 << 3);
+    pub(crate) const ADMIN: Self = Self(1 << 3);
     /// Is not allowed in scripts.
-    pub const NOSCRIPT: Self = Self(1 << 4);
+    pub(crate) const NOSCRIPT: Self = Self(1 << 4);
     /// Is allowed while the node loads its data.
-    pub const LOADING: Self = Self(1 << 5);
+    pub(crate) const LOADING: Self = Self(1 << 5);
     /// Is allowed while the node's data may be stale.
-    pub const STALE: Self = Self(1 << 6);
+    pub(crate) const STALE: Self = Self(1 << 6);
     /// Takes constant or logarithmic time per key.
-    pub const FAST: Self = Self(1 << 7);
+    pub(crate) const FAST: Self = Self(1 << 7);
     /// Is allowed before authentication.
-    pub const NO_AUTH: Self = Self(1 << 8);
+    pub(crate) const NO_AUTH: Self = Self(1 << 8);
     /// Is allowed while the node is busy.
-    pub const ALLOW_BUSY: Self = Self(1 << 9);
+    pub(crate) const ALLOW_BUSY: Self = Self(1 << 9);
     /// Is a pub/sub command.
-    pub const PUBSUB: Self = Self(1 << 10);
+    pub(crate) const PUBSUB: Self = Self(1 << 10);
     /// Has key positions that depend on its arguments.
-    pub const MOVABLE_KEYS: Self = Self(1 << 11);
+    pub(crate) const MOVABLE_KEYS: Self = Self(1 << 11);
     /// May wait for a write.
     pub(crate) const BLOCKING: Self = Self(1 << 12);
     /// Needs strong mode, whatever `--conditional-writes` says. Not shown to clients.
@@ -208,12 +208,12 @@ impl Flags {
     ];
 
     /// Returns the union of these flags and `other`.
-    pub const fn and(self, other: Self) -> Self {
+    pub(crate) const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
     /// Whether all flags of `other` are set.
-    pub const fn has(self, other: Self) -> bool {
+    pub(crate) const fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 

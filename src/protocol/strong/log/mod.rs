@@ -41,7 +41,7 @@ mod time;
 
 pub(crate) use apply::{BaseStatus, DecodedCall};
 pub(crate) use catching_up::InstallResult;
-pub use recording::LogRecords;
+pub(crate) use recording::LogRecords;
 pub(super) use recording::parts;
 pub use status::{StrongStatus, VoterStatus};
 #[cfg(test)]

@@ -22,7 +22,7 @@ const PART_BYTES: usize = 1 << 20;
 /// The consensus records that are to go into a snapshot. They can be large, so they refer to the shard's bytes instead
 /// of copying them.
 #[derive(Debug)]
-pub struct LogRecords {
+pub(crate) struct LogRecords {
     /// The number of the last part that was written to the journal, or 0 if there has been none.
     number: u64,
     records: Vec<Bytes>,
@@ -30,7 +30,7 @@ pub struct LogRecords {
 
 impl LogRecords {
     /// Appends the records to a snapshot.
-    pub fn export(&self, append: &mut Append) {
+    pub(crate) fn export(&self, append: &mut Append) {
         let Self { number, records } = self;
         if *number == 0 {
             return;
