@@ -1,5 +1,5 @@
-//! What a seed varies in the plan of a *trial*, a run under the checkers: the wire level, the backlog, the nodes' clocks
-//! and the delays of their links.
+//! What a seed varies in the plan of a *trial*, a run under the checkers: the wire level, the backlog, the nodes'
+//! clocks and the delays of their links.
 
 use std::time::Duration;
 

@@ -129,8 +129,8 @@ impl BatchExecutor {
         }
     }
 
-    /// Takes the finished outcomes of routed calls from the output, and queues their replies. Now and then it also tells
-    /// the senders of unfinished batches that these are still pending, so that they do not time out.
+    /// Takes the finished outcomes of routed calls from the output, and queues their replies. Now and then it also
+    /// tells the senders of unfinished batches that these are still pending, so that they do not time out.
     pub(super) fn collect_outcomes(
         &mut self,
         cx: &mut ReplicaContext<'_>,

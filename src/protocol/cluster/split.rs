@@ -202,7 +202,7 @@ impl Gather {
             Some(_) if !self.written.is_empty() => Err(Failure::PartlyApplied),
             error => error.unwrap_or_else(|| Ok(self.merge_answers())),
         })?;
-        Some(Outcome { answer, written: std::mem::take(&mut self.written).into(), effects: None })
+        Some(Outcome { written: std::mem::take(&mut self.written).into(), ..Outcome::new(answer) })
     }
 
     fn merge_answers(&mut self) -> Answer {

@@ -596,8 +596,8 @@ impl Gossip {
         result.map_err(|violation| self.on_violation(state, peer, violation, output)).is_ok()
     }
 
-    /// Ends a complete delta: reports it (`Event::DeltaReceived`), finishes the repair if the delta was part of one, opens
-    /// the rounds and requests the offers that have waited for it, and closes the stream of `Credit` messages.
+    /// Ends a complete delta: reports it (`Event::DeltaReceived`), finishes the repair if the delta was part of one,
+    /// opens the rounds and requests the offers that have waited for it, and closes the stream of `Credit` messages.
     pub(crate) fn end_delta(
         &mut self,
         state: &mut Replicated,

@@ -283,7 +283,8 @@ impl Shard {
     }
 
     /// Restores about `bytes_max` bytes from the front of a backup, key by key. Removes those cells from the queue, and
-    /// adds the results to `counts`. The queue must be in the order of [`cells`](crate::protocol::lifecycle::restore::cells).
+    /// adds the results to `counts`. The queue must be in the order of
+    /// [`cells`](crate::protocol::lifecycle::restore::cells).
     ///
     /// # Errors
     /// `RestoreRefused::Strong` if the replica does not execute writes by itself now. That is so in strong mode, but

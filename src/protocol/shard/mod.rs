@@ -1,7 +1,7 @@
 //! A shard: the whole protocol as one state machine without I/O.
 //!
-//! [`Shard::submit`] takes a client's task, and [`Shard::handle`] any other input. Both add the work for the caller to an
-//! [`Output`], and [`Shard::finish`] completes that. Many inputs may share one output, and so one push and one sync.
+//! [`Shard::submit`] takes a client's task, and [`Shard::handle`] any other input. Both add the work for the caller to
+//! an [`Output`], and [`Shard::finish`] completes that. Many inputs may share one output, and so one push and one sync.
 //! Time and randomness are passed in, so the server and the simulator run the same code, and a run can be replayed.
 //!
 //! The shard owns the replicated state and the components, and routes between them. `clients` handles tasks,

@@ -2,8 +2,8 @@
 //!
 //! The design follows etcd's `Ready`: the shard takes one input and fills one output, which the caller processes in a
 //! fixed order: `append` (make durable), `send` and `packets` (best effort, without blocking), `events`, `reply` and
-//! `outcomes`, `wake`. Many inputs may share one output, and therefore one sync. Their pushes to the same peers are then
-//! combined into one message.
+//! `outcomes`, `wake`. Many inputs may share one output, and therefore one sync. Their pushes to the same peers are
+//! then combined into one message.
 //!
 //! A client's task enters through `Shard::submit`, and its result is an [`Outcome`]. Everything else is an [`Input`].
 

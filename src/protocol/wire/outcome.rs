@@ -1,8 +1,8 @@
 //! The result of a task, wherever it was executed. The text of a [`Failure`] is the error that Redis clients get.
 //!
 //! A task can go wrong in two ways. If its command ran, the `Answer` is an error, such as `Refused::WrongKind`.
-//! Otherwise it has no answer but a [`Failure`], for example because its keys are in different shards. The failures that
-//! nodes send to each other by name, such as a missing quorum, are grouped as [`Refusal`].
+//! Otherwise it has no answer but a [`Failure`], for example because its keys are in different shards. The failures
+//! that nodes send to each other by name, such as a missing quorum, are grouped as [`Refusal`].
 
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -219,14 +219,20 @@ impl Failure {
 }
 
 impl Outcome {
+    /// Returns an outcome without a write or effects.
+    #[inline]
+    pub(crate) fn new(answer: Result<Answer, Failure>) -> Self {
+        Self { answer, written: SmallVec::new(), effects: None }
+    }
+
     /// Returns an outcome with an answer and no write.
     #[inline]
     pub(crate) fn answered(answer: Answer) -> Self {
-        Self { answer: Ok(answer), written: SmallVec::new(), effects: None }
+        Self::new(Ok(answer))
     }
 
     pub(crate) fn failed(failure: impl Into<Failure>) -> Self {
-        Self { answer: Err(failure.into()), written: SmallVec::new(), effects: None }
+        Self::new(Err(failure.into()))
     }
 
     /// Adds writes to the outcome.

@@ -88,16 +88,16 @@ pub enum StrongMessage {
         /// The group's initial configuration.
         initial_config: InitialConfig,
     },
-    /// Answers `Bootstrap` by naming the group that the sender has consented to. If the sender had already consented to a
-    /// different group, it names that one, and also sends this message to the member that proposed it. If the answer is
-    /// lost, `Bootstrap` is resent.
+    /// Answers `Bootstrap` by naming the group that the sender has consented to. If the sender had already consented to
+    /// a different group, it names that one, and also sends this message to the member that proposed it. If the answer
+    /// is lost, `Bootstrap` is resent.
     #[serde(rename = "Founded")]
     BootstrapConsent {
         /// The group's id.
         id: [u8; 16],
     },
-    /// Cancels a `Bootstrap`, because members have consented to another group or not all have answered in time. If it is
-    /// lost, it is sent again in reply to the next `BootstrapConsent`.
+    /// Cancels a `Bootstrap`, because members have consented to another group or not all have answered in time. If it
+    /// is lost, it is sent again in reply to the next `BootstrapConsent`.
     #[serde(rename = "Unfound")]
     CancelBootstrap {
         /// The cancelled group's id.

@@ -6,8 +6,8 @@
 //! some of the writes made meanwhile. `catch_up` first waits for the writes that only other nodes hold.
 //!
 //! A backup can be restored in two ways. [`Restore`] writes into a running node, by the rules of
-//! [`crate::protocol::lifecycle::restore`]. [`make_directory`] creates a data directory that keeps the stamps and dots, under a
-//! new node identity.
+//! [`crate::protocol::lifecycle::restore`]. [`make_directory`] creates a data directory that keeps the stamps and dots,
+//! under a new node identity.
 //!
 //! In a partitioned cluster, the submodule `collect` reads all shards for a backup, and `distribute` writes to them for
 //! a restore. Each replica answers the requests of those two in `transfer`. Such a backup has only user keys and no

@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use crate::protocol::model::time::Time;
 
-/// The kinds of messages that are counted: those of [`crate::protocol::wire::message::Message::kind`], and the frames of
-/// routing, of reports of reads, and of transfers.
+/// The kinds of messages that are counted: those of [`crate::protocol::wire::message::Message::kind`], and the frames
+/// of routing, of reports of reads, and of transfers.
 const KINDS: [&str; 16] = [
     "push", "open", "digest", "delta", "credit", "decline", "ask", "answer", "members", "greet",
     "report", "publish", "strong", "route", "reads", "transfer",

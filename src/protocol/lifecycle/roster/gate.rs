@@ -8,9 +8,9 @@
 //!   whose tombstone this node has collected, and would bring the deleted value back.
 //! - The roster has the peer's entry, with its current origin.
 //!
-//! So a node sends writes only to members. A node that requests a full copy (`Handshake::wants_full_copy`) sends no data on
-//! that link, and joins the copy with its own data (`join`). If each node lacks part of the other's horizon, each joins
-//! the other's data, and the node with the lower `Roster::rank` begins.
+//! So a node sends writes only to members. A node that requests a full copy (`Handshake::wants_full_copy`) sends no
+//! data on that link, and joins the copy with its own data (`join`). If each node lacks part of the other's horizon,
+//! each joins the other's data, and the node with the lower `Roster::rank` begins.
 //!
 //! A gossip message is accepted only under the sender's current origin. Those of earlier incarnations are ignored.
 

@@ -260,8 +260,9 @@ impl Log {
         output.emit_strong(StrongEvent::CaughtUp { slot });
     }
 
-    /// At the donor: answers a `RequestState` with an `Install`. It sends nothing unless this voter follows the log, has
-    /// applied all slots that the library has delivered, and the cells that the requester lacks fit into one message.
+    /// At the donor: answers a `RequestState` with an `Install`. It sends nothing unless this voter follows the log,
+    /// has applied all slots that the library has delivered, and the cells that the requester lacks fit into one
+    /// message.
     pub(crate) fn receive_state_request(
         &mut self,
         state: &mut Replicated,

@@ -5,9 +5,9 @@
 //! fetch all writes, and report `Drained`. Many tests stall a switch by delaying or losing those reports
 //! (`on_drained`).
 //!
-//! In a bootstrap, the *initiator* proposes the voters with `Bootstrap`. Members consent with `BootstrapConsent`, and `CancelBootstrap`
-//! cancels the proposal. `bootstrap_group` bootstraps by a switch to strong mode. With `Mode::Eventual` it then
-//! switches back, which leaves the cluster in epoch 2.
+//! In a bootstrap, the *initiator* proposes the voters with `Bootstrap`. Members consent with `BootstrapConsent`, and
+//! `CancelBootstrap` cancels the proposal. `bootstrap_group` bootstraps by a switch to strong mode. With
+//! `Mode::Eventual` it then switches back, which leaves the cluster in epoch 2.
 
 use super::*;
 use crate::protocol::command::operation::{Ends, Mode};

@@ -1,13 +1,13 @@
 //! Adds, replaces and removes voters.
 //!
 //! The voters are listed twice: in the ledger, and in the consensus library's configuration. A change therefore has two
-//! steps. A log entry (`Entry::ChangeVoters`) changes the ledger and names the new voter's node, so that every voter can send
-//! to it. Then the library is reconfigured to match. One change runs at a time, so the old and new majorities
+//! steps. A log entry (`Entry::ChangeVoters`) changes the ledger and names the new voter's node, so that every voter
+//! can send to it. Then the library is reconfigured to match. One change runs at a time, so the old and new majorities
 //! intersect.
 //!
 //! There is a *vacancy* if the set is smaller than it could be with the members that are up. A non-voter that sees one
-//! draws a voter id, and asks the voters to add it (`StrongMessage::AddVoter`). Members that joined the cluster earlier are
-//! *senior*, and may ask first.
+//! draws a voter id, and asks the voters to add it (`StrongMessage::AddVoter`). Members that joined the cluster earlier
+//! are *senior*, and may ask first.
 //!
 //! One voter, the *manager*, reconfigures the library, removes surplus voters and replaces unreachable ones. It
 //! normally fills the vacancies too; `receive_candidate` has the exceptions. In a partitioned cluster, the placement

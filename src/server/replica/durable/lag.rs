@@ -1,9 +1,9 @@
 //! Bounds how far the disk lags behind acknowledged writes.
 //!
-//! With [`Durability::Interval`](crate::protocol::model::config::Durability::Interval) clients are answered before their
-//! writes are synced. If the disk is slower than the clients, the writes that a power failure would lose would grow
-//! without bound. So the journal's end is sampled regularly, and replies wait once a sample has stayed unsynced for too
-//! long.
+//! With [`Durability::Interval`](crate::protocol::model::config::Durability::Interval) clients are answered before
+//! their writes are synced. If the disk is slower than the clients, the writes that a power failure would lose would
+//! grow without bound. So the journal's end is sampled regularly, and replies wait once a sample has stayed unsynced
+//! for too long.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
