@@ -13,6 +13,7 @@ use twox_hash::XxHash3_64;
 use super::level::Levels;
 use super::message::Envelope;
 use crate::msgpack;
+use crate::protocol::model::level::LEVEL_FIRST;
 
 /// The length of the checksum that precedes a message.
 pub(crate) const CHECKSUM_BYTES: usize = 4;
@@ -57,12 +58,12 @@ pub(crate) fn encode_into(envelope: &Envelope, bytes: &mut Vec<u8>) {
     bytes[..CHECKSUM_BYTES].copy_from_slice(&checksum);
 }
 
-/// Decodes the message in a frame.
+/// Decodes the message in a frame, at any level that a real or simulated node of this build speaks.
 ///
 /// # Errors
 /// If the frame is corrupt, or the sender has sent an invalid one. The caller should drop and count it.
 pub fn decode(frame: &[u8]) -> Result<Envelope, DecodeError> {
-    decode_within(frame, Levels::BUILD)
+    decode_within(frame, Levels { min: LEVEL_FIRST, ..Levels::BUILD })
 }
 
 /// Like [`decode`], for a node that speaks `levels`.
