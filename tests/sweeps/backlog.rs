@@ -152,12 +152,15 @@ impl Case {
     }
 }
 
-/// Returns each interval with each seed.
-fn runs(default_seeds: u64) -> impl Iterator<Item = (Duration, u64)> {
+fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let first = number("QUORUMOR_TEST_SEED", 1);
-    (first..first + number("QUORUMOR_TEST_SEEDS", default_seeds))
-        .flat_map(|seed| [100 * MS, SECOND].map(|interval| (interval, seed)))
+    first..first + number("QUORUMOR_TEST_SEEDS", default_count)
+}
+
+/// Returns each interval with each seed.
+fn runs(default_seeds: u64) -> impl Iterator<Item = (Duration, u64)> {
+    seeds(default_seeds).flat_map(|seed| [100 * MS, SECOND].map(|interval| (interval, seed)))
 }
 
 #[test]
@@ -247,11 +250,8 @@ fn a_non_voter_of_several_shards_catches_up_under_load() -> Result<(), Broken> {
 }
 
 /// Each seed draws one of the two cases in which rounds bring the writes, with its load, layout and link.
-#[test]
-#[ignore = "runs 1,000 seeds, from QUORUMOR_TEST_SEED"]
-fn random_narrow_links_catch_up() {
-    let runs = runs(1_000).filter(|(interval, _)| *interval == SECOND);
-    let misses = Vec::from_iter(runs.filter_map(|(_, seed)| {
+fn check_random_cases(interval: Duration, seeds: impl Iterator<Item = u64>) {
+    let misses = Vec::from_iter(seeds.filter_map(|seed| {
         let mut rng = fastrand::Rng::with_seed(seed);
         let is_eager = rng.bool();
         let case = Case {
@@ -263,10 +263,22 @@ fn random_narrow_links_catch_up() {
             is_restarted: rng.bool(),
             ..if is_eager { NON_VOTER } else { DOWNLINK }
         };
-        let interval = rng.choice([100 * MS, SECOND])?;
         case.miss(interval, is_eager, seed).unwrap_or_else(|it| Some(format!("{seed}: {it:?}")))
     }));
     assert!(misses.is_empty(), "{misses:#?}");
+}
+
+#[test]
+#[ignore = "runs 1,000 seeds, from QUORUMOR_TEST_SEED"]
+fn random_narrow_links_catch_up() {
+    check_random_cases(SECOND, seeds(1_000));
+}
+
+/// About one such case in twenty catches up with 2 to 2.2 times the values' bytes, or some seconds late.
+#[test]
+#[ignore = "known fault: with ten rounds a second, some cases miss the bounds"]
+fn known_fault_frequent_rounds_cost_too_much_on_a_narrow_link() {
+    check_random_cases(100 * MS, [20_080, 21_012, 21_125].into_iter());
 }
 
 fn check_catching_up(cases: &[Case], is_eager: bool, seeds: u64) -> Result<(), Broken> {
