@@ -1,6 +1,6 @@
 //! The failure detector, as a state machine without I/O.
 //!
-//! A [`Membership`] receives link changes, datagrams and timer wake-ups, and reports which peers are alive. It runs
+//! A `Membership` receives link changes, datagrams and timer wake-ups, and reports which peers are alive. It runs
 //! SWIM (Das, Gupta, Motivala 2002: probes, indirect probes, refutable suspicion, piggybacked gossip) through the crate
 //! `foca`. Every pair of nodes has a link here, so it adds these rules:
 //!

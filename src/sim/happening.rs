@@ -21,7 +21,7 @@ pub enum Happening {
     Requests {
         /// The node.
         node: usize,
-        /// The requests, each with the token that identifies its reply; see [`token`].
+        /// The requests, each with the token that identifies its reply; see `token`.
         requests: Vec<(Token, ClientRequest)>,
     },
     /// A message arrives.

@@ -270,9 +270,9 @@ pub enum ClientRequest {
     SetAbsent(Vec<u8>, Vec<u8>),
     /// Add one to a number.
     Increment(Vec<u8>),
-    /// Set a hash field (`HSET`), given the key and the field. Only for keys that may have a TTL; see [`is_ending`].
+    /// Set a hash field (`HSET`), given the key and the field. Only for keys that may have a TTL; see `is_ending`.
     Note(Vec<u8>, Vec<u8>),
-    /// Set a key's TTL, or remove it with `None`. Only for keys that may have a TTL; see [`is_ending`].
+    /// Set a key's TTL, or remove it with `None`. Only for keys that may have a TTL; see `is_ending`.
     Expire(Vec<u8>, Option<Duration>),
     /// Switch the consistency mode of the cluster.
     Switch {

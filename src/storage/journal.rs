@@ -83,7 +83,7 @@ pub type OnDurable = Box<dyn Fn(Position) + Send>;
 pub struct JournalOptions {
     /// When records are made durable.
     pub sync: Sync,
-    /// The usual length of a segment. It is [`SEGMENT_BYTES`] except in tests. A segment is longer if a record needs
+    /// The usual length of a segment. It is `SEGMENT_BYTES` except in tests. A segment is longer if a record needs
     /// that, and shorter after a start or on a nearly full disk.
     pub segment_bytes: usize,
     /// Whether to recover all readable records and skip the rest. The journal then starts in [`State::CatchingUp`]. Its

@@ -31,7 +31,7 @@
 //! The module `journal` has the state diagram.
 //!
 //! Only a snapshot can free the journal's space, and it needs space of its own first. The journal therefore treats the
-//! disk as full while it still has room for a snapshot, by the caller's estimate ([`Directory::reserve`]). The module
+//! disk as full while it still has room for a snapshot, by the caller's estimate (`Space::update_estimate`). The module
 //! `budget` has this rule, and those by which the caller writes snapshots and admits writes.
 //!
 //! # The modules

@@ -4,8 +4,8 @@
 //! arguments, as typed at a terminal. Nothing else is valid, so the decoder needs no recursion. A nested array is a
 //! protocol error at its first byte.
 //!
-//! [`Requests`] owns the input buffer of one connection. The connection reads into [`Requests::space`], reports the
-//! byte count with [`Requests::filled`], and calls [`Requests::next`] until it returns `None`. [`Arguments`] are ranges
+//! [`Requests`] owns the input buffer of one connection. The connection reads into `Requests::space`, reports the
+//! byte count with `Requests::filled`, and calls [`Requests::next`] until it returns `None`. [`Arguments`] are ranges
 //! into the buffer. The vector of ranges is reused, so a request costs no allocation. A partial request stays buffered,
 //! and decoding resumes at the incomplete argument.
 //!
@@ -81,22 +81,22 @@ const SHORT_NUMBER_DIGITS_MAX: usize = 9;
 /// All variants but the last are the client's fault, and all end the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// An inline request has no line end within [`LINE_BYTES_MAX`].
+    /// An inline request has no line end within `LINE_BYTES_MAX`.
     #[error("Protocol error: too big inline request")]
     InlineTooBig,
     /// An inline request has a quote that never closes, or that closes in the middle of an argument.
     #[error("Protocol error: unbalanced quotes in request")]
     QuotesUnbalanced,
-    /// The line that states the number of arguments does not end within [`LINE_BYTES_MAX`].
+    /// The line that states the number of arguments does not end within `LINE_BYTES_MAX`.
     #[error("Protocol error: too big mbulk count string")]
     CountTooBig,
-    /// The argument count is not a number or exceeds [`ARGUMENTS_MAX`].
+    /// The argument count is not a number or exceeds `ARGUMENTS_MAX`.
     #[error("Protocol error: invalid multibulk length")]
     CountInvalid,
-    /// More than [`ARGUMENTS_STRANGER_MAX`] arguments before authentication.
+    /// More than `ARGUMENTS_STRANGER_MAX` arguments before authentication.
     #[error("Protocol error: unauthenticated multibulk length")]
     CountUnauthenticated,
-    /// The line that states the length of an argument does not end within [`LINE_BYTES_MAX`].
+    /// The line that states the length of an argument does not end within `LINE_BYTES_MAX`.
     #[error("Protocol error: too big bulk count string")]
     LengthTooBig,
     /// An argument is not a bulk string. Holds the byte that was found instead of `$`.
@@ -105,7 +105,7 @@ pub enum ProtocolError {
     /// The length of an argument is not a number, is negative, or exceeds the configured limit.
     #[error("Protocol error: invalid bulk length")]
     LengthInvalid,
-    /// An argument above [`BULK_BYTES_STRANGER_MAX`] before authentication.
+    /// An argument above `BULK_BYTES_STRANGER_MAX` before authentication.
     #[error("Protocol error: unauthenticated bulk length")]
     LengthUnauthenticated,
     /// The two bytes after an argument are not CRLF. Redis does not check this.

@@ -7,7 +7,7 @@
 //! An aggregate is written as a header followed by its elements: `map(2)` must be followed by two keys and two values.
 //! Nothing enforces that count, except each command's tests. The replies to a connection's pipeline accumulate here, so
 //! that they can be sent in one write. A *deferred* reply, whose outcome the shard delivers later, reserves its
-//! position with `Replies::defer` or [`Replies::later`].
+//! position with `Replies::defer` or `Replies::defer`.
 //!
 //! Source: the RESP3 specification (antirez, 2018) and Redis 7's `networking.c` (`addReply…`).
 

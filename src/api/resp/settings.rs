@@ -22,7 +22,7 @@ pub struct Settings {
     pub protected: bool,
     /// The initial limit on connected clients. `CONFIG SET maxclients` can change it.
     pub clients_max: usize,
-    /// The longest argument of a request, in bytes; at most [`BULK_BYTES_MAX`], the longest value that
+    /// The longest argument of a request, in bytes; at most `BULK_BYTES_MAX`, the longest value that
     /// travels between peers.
     pub bulk_bytes_max: usize,
 }

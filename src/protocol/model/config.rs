@@ -106,15 +106,15 @@ pub struct Config {
     pub eager: bool,
     /// The interval between the rounds that this node initiates.
     pub interval: Duration,
-    /// The most peers that receive a push directly from this node; see [`FANOUT_DEFAULT`].
+    /// The most peers that receive a push directly from this node; see `FANOUT_DEFAULT`.
     pub fanout: usize,
     /// How long a relay batches writes before it forwards them. `None` means half of this node's shortest measured
     /// round trip, so that batching at most doubles the time of a hop. That default is capped at 100 ms, and is zero if
     /// it would be less than 1 ms.
     pub relay_window: Option<Duration>,
-    /// The approximate size of one chunk of a delta; see [`DELTA_BYTES_MAX_DEFAULT`].
+    /// The approximate size of one chunk of a delta; see `DELTA_BYTES_MAX_DEFAULT`.
     pub delta_bytes_max: usize,
-    /// How far a peer's Lamport counter may be ahead of this node's; see [`LAMPORT_JUMP_MAX_DEFAULT`].
+    /// How far a peer's Lamport counter may be ahead of this node's; see `LAMPORT_JUMP_MAX_DEFAULT`.
     pub lamport_jump_max: u64,
     /// The longest value that clients may write here; at most [`VALUE_BYTES_MAX`].
     pub value_bytes_max: usize,
@@ -129,7 +129,7 @@ pub struct Config {
     /// The wait ends early when a peer reports that it serves requests locally. `None` disables the wait.
     pub hesitates: Option<Duration>,
     /// The target number of voters, if this node bootstraps the voter group. It is capped at
-    /// [`VOTERS_MAX`](crate::protocol::strong::VOTERS_MAX), and an even number is reduced by one.
+    /// `VOTERS_MAX`, and an even number is reduced by one.
     pub voters: usize,
     /// Whether to emit an event for each write that becomes visible here, and for each round that this node opens.
     pub trace: bool,

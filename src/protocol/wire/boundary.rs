@@ -5,7 +5,7 @@
 //! `outcomes`, `wake`. Many inputs may share one output, and therefore one sync. Their pushes to the same peers are
 //! then combined into one message.
 //!
-//! A client's task enters through `Shard::submit`, and its result is an [`Outcome`]. Everything else is an [`Input`].
+//! A client's task enters through `Shard::submit`, and its result is an `Outcome`. Everything else is an [`Input`].
 
 use std::sync::Arc;
 use std::time::Duration;

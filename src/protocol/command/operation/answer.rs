@@ -111,7 +111,7 @@ pub enum Refused {
     /// The command needs the total order of strong mode.
     #[error("{}", .0.refusal("this command"))]
     NeedsOrder(Why),
-    /// The answer would be longer than [`ANSWER_BYTES_MAX`].
+    /// The answer would be longer than `ANSWER_BYTES_MAX`.
     #[error("ERR the reply would be longer than {ANSWER_BYTES_MAX} bytes; ask for less at a time")]
     TooMuch,
     /// A random choice with repetition asks for more members than the limit.
