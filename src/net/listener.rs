@@ -387,7 +387,11 @@ impl Net {
         let now = self.now();
         let is_warning_due = self.inner.refusals.lock().record(address.ip(), reason, now);
         if is_warning_due || is_new_failure {
-            log::warn!("refused {address} ({reason}): {cause}. To fix: {}", failure.remedy);
+            log::warn!(
+                "refused {address} ({reason}): {}. To fix: {}",
+                failure.cause,
+                failure.remedy
+            );
         } else {
             log::debug!("refused {address} ({reason}): {cause}");
         }
