@@ -452,9 +452,6 @@ fn check_contradictions(config: &CompareConfig, is_attached: bool) -> Result<(),
         () if is_attached && config.topologies.contains(&Topology::Profile) => {
             "a running cluster has no profile to take edges from: name another --topology"
         }
-        () if is_attached && config.topologies.iter().any(|it| it.child_count() > Some(2)) => {
-            "running nodes may not know tree3 and tree4: name another --topology, or leave out --attach"
-        }
         () if is_attached && config.methods.iter().any(|it| it.is_classic) => {
             "classic rounds need one clock for all nodes: leave out classic- or --attach"
         }

@@ -26,7 +26,7 @@ pub(crate) enum Topology {
     Tree,
     /// The `edges` of the profile.
     Profile,
-    /// Trees with 3 and 4 children for each node. Release 0.5.0 cannot decode them, so `--attach` never sends them.
+    /// Trees with 3 and 4 children for each node.
     Tree3,
     Tree4,
 }
