@@ -15,8 +15,8 @@ use crate::task;
 /// A feed ends after this time without a request.
 const LEASE_TIME: Duration = PEER_TIMEOUT.saturating_mul(3);
 
-/// The maximum number of feeds for peers: 20 watches at each of 50 nodes.
-const LEASES_MAX: usize = 1_000;
+/// The maximum number of feeds for peers: all the watches of four nodes, or 80 at each of 50.
+const LEASES_MAX: usize = 4_096;
 
 /// The feeds by their random ids.
 #[derive(Default)]
