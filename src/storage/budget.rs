@@ -95,7 +95,8 @@ impl Budget {
         self.state > self.state_bytes_max()
     }
 
-    /// Whether a snapshot fits. One of half the budget does not count, because no later one could replace it.
+    /// Whether a snapshot fits, with a quarter of a margin for the records that are written meanwhile.
+    /// One of half the budget does not count, because no later one could replace it.
     pub(crate) fn fits_snapshot(self) -> bool {
         self.room() >= self.margin() / 4 && 2 * self.snapshot < self.total
     }

@@ -74,6 +74,7 @@ pub(crate) struct Space {
     /// The greatest state that has fitted since a lack of space last outlasted `PATIENCE`.
     former_limit: AtomicI64,
     lacking_since: Mutex<Option<Instant>>,
+    /// Set while the next snapshot does not fit. It gives the journal an allowance for the deletes that end that.
     shortage: Mutex<Option<Shortage>>,
 }
 
@@ -308,9 +309,11 @@ impl Space {
     /// Finds a quota and sizes the spare file, once the recovered state's estimate is known. Otherwise the first segment
     /// could be filled with more than a quota leaves beside the next snapshot.
     ///
-    /// The recovered state counts as having fitted, since another node's snapshot may take its space just now.
+    /// The recovered state counts as having fitted, since another node's snapshot may take its space just now. So
+    /// does a sixteenth more, which peers may add meanwhile.
     pub(crate) fn prepare(&self) {
-        self.former_limit.store(self.state.load(Relaxed) + 1, Relaxed);
+        let state = self.state.load(Relaxed);
+        self.former_limit.store(state + state / 16 + 1, Relaxed);
         self.probe();
         self.make_room(0);
         self.check_patience(Instant::now());
@@ -351,7 +354,8 @@ impl Space {
         // `budget` has the files as they are, and `expected` as they will be with the records that wait for this segment.
         let (budget, estimate, expected) = (self.measure(), self.estimate(), self.expected());
         let (mut shortage, margin) = (self.shortage.lock(), budget.margin());
-        // Segments are preallocated, so they must be short beside the margins.
+        // Segments are preallocated, so they must be short beside the margins: a sixteenth of the room or half a margin,
+        // and in a shortage an eighth of a margin, within the allowance for deletes.
         let (wanted, available) = if has_gap || budget.fits_snapshot() {
             *shortage = None;
             let available = budget.journal_room(has_gap, bytes_min.min(estimate.log));
@@ -373,6 +377,7 @@ impl Space {
         let guard = self.spare.lock();
         let (budget, spare) = (self.measure(), Usage::read(&self.path).spare);
         let free = if self.is_snapshot_running.load(Relaxed) {
+            // The snapshot may turn out larger than its estimate.
             budget.room() - budget.snapshot / 8
         } else {
             budget.total - budget.files
