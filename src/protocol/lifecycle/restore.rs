@@ -86,7 +86,7 @@ pub enum RestoreRefused {
         /// The counter of this node.
         ours: u64,
     },
-    /// Never returned, because cells of any epoch are restored. It remains for compatibility.
+    /// Never returned, because cells of any epoch are restored.
     #[error(
         "{key} was written in a later epoch than this cluster has reached; restore into a new \
          data directory instead"

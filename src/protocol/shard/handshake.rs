@@ -74,7 +74,7 @@ impl Shard {
         else {
             return;
         };
-        // Add what the peer must know about the consistency mode: this node's view of the voters (`knows`), whether it
+        // Add what the peer must know about the consistency mode: this node's view of the voters, whether it
         // serves requests in eventual mode (`direct`), and the mode in which a new cluster should start (`start`).
         let (view, is_local) = (self.view(), self.service() == ServiceState::Local);
         let (group_info, start) =

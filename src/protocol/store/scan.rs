@@ -32,7 +32,7 @@ const POSITION_BITS: u32 = 44;
 /// The top bits of a position, which are the number of the key's partition.
 const PARTITION_BITS: u32 = u8::BITS;
 
-/// A bit that is set in every cursor but 0. Cursors of release 0.2.0 have another format and lack this bit. With such a
+/// A bit that is set in every cursor but 0. A number without it comes from no scan of this format. With such a
 /// cursor, the scan of this store starts over.
 const CURSOR_FORMAT_BIT: u64 = 1 << (POSITION_BITS + CURSOR_SHARD_BITS);
 

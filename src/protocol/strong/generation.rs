@@ -211,7 +211,7 @@ impl Generations {
         handshake: &Handshake,
         relation: Relation,
     ) {
-        // The group info (`knows`) is the peer's view of the voters and of its generation.
+        // The group info is the peer's view of the voters and of its generation.
         let group_info = handshake.group_info.as_deref();
         let has_same_history = relation == Relation::Same;
         let peer_state = PeerGeneration {

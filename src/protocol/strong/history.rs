@@ -74,7 +74,7 @@ impl<'a> History<'a> {
     /// This replica's history, and that of the peer that sent a handshake.
     pub(crate) fn pair(view: View<'a>, peer: NodeId, handshake: &'a Handshake) -> (Self, Self) {
         static FIRST_LINEAGE: LazyLock<Lineage> = LazyLock::new(Lineage::default);
-        // The handshake's `knows` field has the peer's group and generation. A peer that omits it is in generation 0.
+        // The handshake's group info has the peer's group and generation. A peer that omits it is in generation 0.
         let (group_info, vector) = (handshake.group_info.as_deref(), &handshake.digest.0);
         let ours = Self {
             node: view.state.config().node,

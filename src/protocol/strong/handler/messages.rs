@@ -162,7 +162,7 @@ impl InputHandler<'_> {
     ) {
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         let action = ours.compare_voter_groups(&theirs, self.state.epoch());
-        // `knows` is the peer's view of the voters and the ledger.
+        // The group info is the peer's view of the voters and the ledger.
         match handshake.group_info.clone() {
             Some(group_info) => {
                 self.log.time.on_clock_report(self.state, self.hard_state, peer, group_info.wall);
