@@ -12,7 +12,12 @@ use crate::protocol::wire::declaration::Dialect;
 impl Cluster {
     /// Runs Redis commands that arrive together at a node, and returns their answers. In each line, `|` separates the
     /// arguments.
-    fn run_pipeline(&mut self, node: usize, database: i64, lines: &[&str]) -> Vec<Answer> {
+    pub(super) fn run_pipeline(
+        &mut self,
+        node: usize,
+        database: i64,
+        lines: &[&str],
+    ) -> Vec<Answer> {
         let (mut output, first) = (Output::default(), 1000 + self.serial);
         let context =
             Context { database: Database::try_from(database).unwrap(), ..Context::default() };

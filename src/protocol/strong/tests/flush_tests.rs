@@ -5,6 +5,8 @@
 
 use super::*;
 use crate::protocol::model::database::Database;
+use crate::protocol::model::level::LEVEL_FLUSH_PER_DATABASE;
+use crate::protocol::model::stamp::Dot;
 use crate::protocol::store::Cursor;
 
 impl Cluster {
@@ -219,4 +221,27 @@ fn key_counts_do_not_depend_on_the_order_of_the_cells() {
             [now, WallTime(now.0 + 200)].map(|wall| store.key_counts_in(Database::DEFAULT, wall));
         assert_eq!(counts, [(3, 2), (2, 1)], "seed {seed}");
     }
+}
+
+/// A stored log must give the same cells at every voter, so each level keeps its rule.
+#[test]
+fn in_old_logs_a_flush_makes_the_new_keys_of_every_database_begin_with_a_tombstone() {
+    let begins_with_tombstone = |level| {
+        let mut cluster = Cluster::partly_started(3, 0, strong_with_voters::<3>);
+        cluster.level = level;
+        (0..3).for_each(|node| cluster.start(node));
+        cluster.converge_after(Duration::from_secs(3));
+        cluster.run_in_database(0, 1, "eval|for i = 1, 200 do redis.call('set', i, 1) end|0");
+        let create = "eval|redis.call('select', 0) return redis.call('hset', 'new', 'a', 1)|0";
+        assert_eq!(cluster.run_pipeline(0, 1, &["flushdb|async", create])[1], Answer::Integer(1));
+        let shard = cluster.shard(0);
+        let dots = shard
+            .vector()
+            .iter()
+            .flat_map(|(origin, seqs)| (1..=seqs.dense()).map(move |seq| Dot { origin, seq }));
+        let mut cells = dots.filter_map(|dot| shard.store().cell(dot));
+        cells.any(|(_, cell)| &cell.key[..] == b"new" && cell.field.is_whole_key())
+    };
+    let levels = [LEVEL_FLUSH_PER_DATABASE - 1, LEVEL_FLUSH_PER_DATABASE];
+    assert_eq!(levels.map(begins_with_tombstone), [true, false]);
 }
