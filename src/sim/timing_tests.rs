@@ -21,6 +21,7 @@ use super::world::{World, index_of};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::{Answer, Mode};
 use crate::protocol::model::config::Durability;
+use crate::protocol::model::level::LEVEL_MIN;
 use crate::protocol::model::time::Time;
 use crate::protocol::profile::Profile;
 use crate::protocol::shard::InjectedBug;
@@ -428,7 +429,7 @@ fn a_forwarded_lock_survives_its_voter() {
 
 /// Before a voter replies to a command that sets a TTL, it checks that it has not counted the TTL
 /// from too early a time. It uses clock readings that travel with its proposal. This test compares latency and message
-/// counts with those of voters that trust their own clocks.
+/// counts with those of voters that trust their own clocks, at wire level 30.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
@@ -436,7 +437,7 @@ fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
         let [without_check, with_check] =
             [InjectedBug::TrustsOwnClocks, InjectedBug::No].map(|bug| {
                 let mut cluster = TimingCluster::with_plan(false, voters, profile, |plan| {
-                    plan.injected_bug = bug
+                    (plan.level, plan.injected_bug) = (LEVEL_MIN, bug)
                 });
                 cluster.refresh_clock_readings();
                 [cluster.voters[0], cluster.voters[1], cluster.non_voter].map(|node| {

@@ -153,7 +153,8 @@ impl Case {
 }
 
 fn seeds(default_count: u64) -> impl Iterator<Item = u64> {
-    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let number =
+        |name, default| std::env::var(name).map_or(default, |it| it.parse().expect("a number"));
     let first = number("QUORUMOR_TEST_SEED", 1);
     first..first + number("QUORUMOR_TEST_SEEDS", default_count)
 }
