@@ -148,6 +148,12 @@ fn random_minorities_are_replaced() {
 }
 
 #[test]
+#[ignore = "known fault: with three of seven voters lost and another far, a write waits 1.4 s"]
+fn known_fault_a_write_waits_over_a_second_in_a_failover_of_seven() {
+    fail_over_at_random(60_337);
+}
+
+#[test]
 #[ignore = "runs 1,000 seeds, from QUORUMOR_TEST_SEED"]
 #[allow(clippy::disallowed_methods, reason = "the environment only chooses the seeds")]
 fn random_minorities_are_replaced_for_minutes() {
