@@ -82,7 +82,7 @@ fn late_writes_of_a_retired_replica_raise_no_alarm() {
 }
 
 /// Only the member that is away has a write, and the cluster deletes its key with no backlog. The write survives, as
-/// rule 2 of `docs/returning.md` says. The checker of partitioned clusters does not know that rule.
+/// `docs/merging.md` says. The checker of partitioned clusters does not know that rule.
 #[test]
 #[ignore = "a known fault"]
 fn known_fault_the_checker_rejects_a_write_that_survives_a_forgotten_delete() {

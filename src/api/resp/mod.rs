@@ -47,7 +47,7 @@
 //! - In eventual mode, a conditional write (`SETNX`, `LPOP`) is refused, because it needs a total order of writes. The
 //!   exceptions are `--conditional-writes local` and the connection of an import or restore.
 //!
-//! The only user is `default`. `docs/redis.md` lists the Redis features that are not supported.
+//! The only user is `default`. `docs/commands.md` lists the Redis features that are not supported.
 
 mod alternatives;
 pub mod buffers;

@@ -1,4 +1,4 @@
-//! Sizes buffers as a fraction of `--max-memory`. `docs/expiry.md` lists the buffers.
+//! Sizes buffers as a fraction of `--max-memory`. `docs/design.md` lists the buffers.
 
 /// The size of a buffer as a fraction of the node's memory limit. The buffer comes on top of that limit, which counts
 /// only data.

@@ -10,7 +10,7 @@
 //!    when it returns.
 //! 3. B responds as soon as it has the write, so A never polls. B says how long ago the write arrived, and how long B
 //!    had the request. From these durations A estimates when the write arrived at B, without comparing clocks.
-//!    `docs/monitoring.md` lists the errors of this estimate.
+//!    `docs/operations.md` lists the errors of this estimate.
 //! 4. When C has responded too, the later of the two arrivals gives the sample's result.
 //!
 //! These messages travel on the RPC channel. So they are not counted as protocol traffic, are not inputs to the shard,

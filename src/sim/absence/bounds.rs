@@ -1,7 +1,7 @@
 //! The weaker check of a key's final contents, for a key whose exact contents the model cannot predict.
 //!
 //! The model cannot predict a key once a member has stayed away so long that it is *past the backlog*: a replica has
-//! dropped a tombstone or other state that the member's writes had to merge with. By rule 2 of `docs/returning.md`, a
+//! dropped a tombstone or other state that the member's writes had to merge with. By `docs/merging.md`, a
 //! write may then survive a delete that it had not seen, or be set aside as an orphan.
 //!
 //! So this check computes two bounds for the contents: the additions that certainly survived, and those that possibly

@@ -11,7 +11,7 @@
 //! The check is weaker once a replica may have *forgotten* a delete or an expiry. That means that it has dropped the
 //! tombstone or the expired key while a member was away, because the backlog was full. For example, a server deletes
 //! `k` while an absent laptop writes to `k`. Without the tombstone, the laptop's write survives when it returns, and
-//! there may be no trace of a conflict (see `docs/returning.md`). From then on the checker therefore accepts
+//! there may be no trace of a conflict (see `docs/merging.md`). From then on the checker therefore accepts
 //! - content that would have expired in Redis;
 //! - a value or a TTL that has survived a `DEL`, `PERSIST` or `RENAME`.
 

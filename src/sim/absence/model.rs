@@ -1,4 +1,4 @@
-//! An independent model of the merge rules in `docs/redis.md` and `docs/expiry.md`, for one key. It predicts what the
+//! An independent model of the merge rules in `docs/merging.md`, for one key. It predicts what the
 //! simulated cluster must reply.
 //!
 //! Each command leaves `Effect`s, which stand for the store's cells. A replica's value of the key is the merge of the

@@ -356,7 +356,7 @@ impl Oracle {
             return result;
         }
         // Suppose that the cluster has deleted a cell and collected the tombstone, and a member past the backlog
-        // returns with that cell. Its join removes the cell, and writes a new tombstone for it (`docs/returning.md`).
+        // returns with that cell. Its join removes the cell, and writes a new tombstone for it (`docs/merging.md`).
         // The model already has the original delete, so it ignores this tombstone. If the tombstone removes more than
         // that delete did, the comparison with the model fails.
         let is_known_join_tombstone =

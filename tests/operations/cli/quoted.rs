@@ -34,7 +34,7 @@ fn a_run_has_the_listed_fields_in_their_order() {
     let json =
         succeed(quorumor().args("compare --simulate --writes 5 --runs 1 --json -".split(' ')));
     let mut rest = json.split_once("\"runs\": [").unwrap().1;
-    for field in quoted("docs/formats.md", "## Compare report").split_whitespace() {
+    for field in quoted("docs/compare.md", "## JSON and CSV").split_whitespace() {
         rest = rest
             .split_once(&format!("\"{field}\":"))
             .unwrap_or_else(|| panic!("{field}: {json}"))

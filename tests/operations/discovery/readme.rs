@@ -235,7 +235,7 @@ impl Reader {
                     assert_eq!(self.world.status("ada")["consistency"], "strong");
                     assert_eq!(self.world.ask("bob", "STRLEN greeting"), ":5");
                 }
-                "Partition and replicate" => assert!(printed.contains("12 shards"), "{printed}"),
+                "Shard and replicate" => assert!(printed.contains("12 shards"), "{printed}"),
                 heading => panic!("nothing checks the commands of {heading:?}"),
             }
         }

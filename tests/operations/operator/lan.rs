@@ -90,7 +90,7 @@ fn two_of_six_peers_are_switched_off_and_return() {
     await_cluster(present, "eventual");
 
     let notes = compare(present);
-    let quoted = crate::common::quoted("docs/attach.md", "## Members that are switched off");
+    let quoted = crate::common::quoted("docs/compare.md", "## Members that are switched off");
     assert!(quoted.lines().all(|line| notes.contains(line)), "{notes}");
     for mode in ["strong", "eventual"] {
         for node in &mut *present {

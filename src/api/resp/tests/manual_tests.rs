@@ -1,4 +1,4 @@
-//! Generates `docs/commands.md` from the command table, and checks that the page is current.
+//! Generates the first table of `docs/commands.md` from the command table, and checks that it is current.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,12 +6,7 @@ use crate::api::resp::describe::docs_group;
 use crate::protocol::command::parse::{Call, Command, Flags, OwnedArguments, SUPPORTED};
 use crate::protocol::model::time::WallTime;
 
-const HEAD: &str = "# Commands
-
-Generated from the command table by `QUORUMOR_TEST_WRITE=1 cargo test --lib manual_tests`. Strong mode supports every
-command below. In eventual mode, *conditional* ones need [`--conditional-writes local`](redis.md#conditional-writes).
-`COMMAND DOCS` has the arguments and subcommands. `SWAPDB` accepts only the same database twice.
-
+const HEAD: &str = "\
 | Group | Both modes | Conditional | Strong mode only |
 |---|---|---|---|
 ";
@@ -86,14 +81,14 @@ fn the_manual_lists_every_command() {
             |entries: BTreeSet<String>| Vec::from_iter(entries).join("; ").replace("`; `", "`, `");
         format!("| {group} | {} |\n", columns.map(join_entries).join(" | "))
     };
-    let page = HEAD.to_owned() + &groups.into_iter().map(row).collect::<String>();
+    let table = HEAD.to_owned() + &groups.into_iter().map(row).collect::<String>();
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/commands.md");
+    let page = std::fs::read_to_string(path).unwrap();
+    let start = page.find(HEAD).unwrap();
+    let end = start + page[start..].find("\n\n").unwrap() + 1;
     if std::env::var_os("QUORUMOR_TEST_WRITE").is_some() {
-        std::fs::write(path, &page).unwrap();
+        std::fs::write(path, [&page[..start], &table, &page[end..]].concat()).unwrap();
+    } else {
+        assert_eq!(page[start..end], table, "the comment above the table says how to update it");
     }
-    assert_eq!(
-        std::fs::read_to_string(path).unwrap(),
-        page,
-        "the page's first lines say how to update it"
-    );
 }

@@ -23,7 +23,7 @@ pub(super) enum Op {
     Push(u8),
 }
 
-/// The kinds of result that no order gives. Each changes the server in one way. `docs/expiry.md` has a sentence for each.
+/// The kinds of result that no order gives. Each changes the server in one way. `docs/merging.md` has a sentence for each.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Exception {
     /// A command that found nothing, or the removal of an item that another node was adding, may be left out.
