@@ -24,7 +24,7 @@ pub enum Exit {
     Unreachable = 3,
     /// The requested key, member or other item does not exist.
     NotFound = 4,
-    /// Not converged in time, or a threshold was crossed.
+    /// Not converged in time, a threshold was crossed, or a comparison found strong mode not linearizable.
     NotConverged = 5,
     /// The operation is not possible in the current consistency mode, or there is no primary.
     WrongMode = 6,

@@ -20,8 +20,8 @@ Start here:
 
 const EXIT_CODES: &str = "\
 Exit codes: 0 ok, 1 failed, 2 usage, 3 unreachable, 4 not found, 5 not converged
-or a threshold was crossed, 6 wrong mode or no quorum, 7 refused, 8 too few
-samples for a verdict. QUORUMOR_LOG=debug logs more detail.
+or a check failed, 6 wrong mode or no quorum, 7 refused, 8 too few samples for
+a verdict. QUORUMOR_LOG=debug logs more detail.
 ";
 
 const MORE: &str = "`quorumor COMMAND -h` shows a command's main options, and --help shows all.\n";

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::experiment::Experiment;
 use super::happening::Happening;
+use super::linearizable::Unanswered;
 use super::plan::Plan;
 use super::plan::{Act, id_of, wall_at};
 use super::requests::{ClientReply, Command};
@@ -49,12 +50,14 @@ pub(crate) struct RigOptions {
     pub(crate) decides_locally: bool,
 }
 
+/// The reply to a command: its answer, and the stamp and last dot of what it wrote.
+pub(crate) type CommandReply = Result<(Answer, Option<(Stamp, Dot)>), Unanswered>;
+
 /// An output of a step.
 pub(crate) enum RigOutput<'a> {
     /// A node, and an event that it has emitted.
     Event(usize, &'a Event),
-    /// The reply to a command: its answer, and the stamp and last dot of what it wrote. `None` if the command failed.
-    Reply(Token, Option<(Answer, Option<(Stamp, Dot)>)>),
+    Reply(Token, CommandReply),
     /// A peer's answer to a query of `Rig::request_copies`: whether it has a write.
     CopyAnswer(Token, &'a Reply),
 }
@@ -215,11 +218,12 @@ impl Rig {
             }
         }
         for (token, reply) in effects.client_replies.drain(..) {
-            let ClientReply::Answer(answer, written) = reply else {
-                on_output(RigOutput::Reply(token, None));
-                continue;
+            let reply = match reply {
+                ClientReply::Answer(answer, written) => Ok((answer, written)),
+                ClientReply::Refused(_) | ClientReply::NeedsStrong => Err(Unanswered::Refused),
+                ClientReply::Unknown | ClientReply::Unexpected(_) => Err(Unanswered::Unknown),
             };
-            on_output(RigOutput::Reply(token, Some((answer, written))));
+            on_output(RigOutput::Reply(token, reply));
         }
         self.world.begin_step();
     }

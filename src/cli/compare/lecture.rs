@@ -103,7 +103,8 @@ pub(super) async fn run(options: &Options) -> Exit {
         Err(error) => Exit::Failed.because(error),
         Ok(_) if !errors.is_empty() => error_exit.because(errors.join("\n")),
         Ok(print_exit) if has_converged => print_exit,
-        Ok(_) => Exit::NotConverged.because("a question did not converge; see its answer"),
+        Ok(_) => Exit::NotConverged
+            .because("a question did not converge, or failed a check; see its answer"),
     }
 }
 

@@ -8,8 +8,8 @@ use crate::lab::output::layouts;
 use crate::lab::output::report::TEXT_COLUMNS;
 use crate::lab::questions::choice::Findings;
 use crate::lab::questions::notes::Notes;
-use crate::lab::questions::throughput;
 use crate::lab::questions::view::View;
+use crate::lab::questions::{history, throughput};
 use crate::lab::results::note::Note;
 use crate::lab::summary::criteria::format_median;
 use crate::lab::summary::lecture::Lecture;
@@ -87,18 +87,29 @@ pub(super) fn text(
     let notes = self::notes(beside_answer, columns);
     let blank_line = if notes.is_empty() { "" } else { "\n" };
     format!(
-        "{tables}{baseline}{notes}{blank_line}{}{footer}",
+        "{tables}{baseline}{notes}{blank_line}{}{}{footer}",
+        history_paragraphs(rows, &findings.subject, columns),
         result_paragraph(&findings.text, columns)
     )
 }
 
+/// Formats what the runs' histories show. An empty line follows each paragraph.
+pub(super) fn history_paragraphs(rows: &[Row], subject: &[&Row], columns: usize) -> String {
+    let all = history::paragraphs(rows, subject).into_iter();
+    all.map(|(heading, text)| paragraph(heading, &text, columns) + "\n").collect()
+}
+
 /// Formats a question's answer as the paragraph "Result: …". An empty answer gives no paragraph.
 pub(super) fn result_paragraph(answer: &str, columns: usize) -> String {
-    let mut text = answer.to_owned();
+    paragraph("Result", answer, columns)
+}
+
+fn paragraph(heading: &str, text: &str, columns: usize) -> String {
+    let mut text = text.to_owned();
     if let Some(initial) = text.get_mut(..1) {
         initial.make_ascii_lowercase();
     }
-    if text.is_empty() { text } else { wrapped(&format!("Result: {text}"), "", columns) }
+    if text.is_empty() { text } else { wrapped(&format!("{heading}: {text}"), "", columns) }
 }
 
 /// Formats each note as a paragraph.

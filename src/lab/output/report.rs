@@ -84,7 +84,8 @@ pub(crate) const DEFINITIONS: &[(&str, &str)] = &[
     ),
     (
         "verdict",
-        "lost: an acknowledged write is nowhere; diverged: nodes with the same writes differ; \
+        "not-linearizable: no order explains the writes and linearizable reads of strong mode; \
+         lost: an acknowledged write is nowhere; diverged: nodes with the same writes differ; \
          unfinished: an acknowledged write is not everywhere at the deadline; unacknowledged: a \
          write was never acknowledged, though no node had been cut off in strong mode, where it \
          takes none; else ok",
@@ -176,7 +177,7 @@ impl Serialize for Report {
 pub(crate) enum Outcome {
     /// All runs converged, and no condition was crossed.
     Ok,
-    /// A run did not converge, or a condition was crossed.
+    /// A run did not converge or was not linearizable as promised, or a condition was crossed.
     Failed,
     /// Nothing failed, but there are too few samples to evaluate a condition or to compare with the baseline.
     TooFewSamples,
@@ -389,6 +390,10 @@ impl Report {
             );
         }
         for row in self.rows.iter().filter(|row| row.verdict != Verdict::Ok) {
+            if row.verdict == Verdict::NotLinearizable {
+                let _ = writeln!(text, "{}: {}", row.verdict.word(), row.name());
+                continue;
+            }
             let _ = writeln!(
                 text,
                 "{}: {}: {} lost, {} diverged, {} unfinished of {} writes",
@@ -444,9 +449,10 @@ impl Report {
         if has_definitions && self.rows.iter().any(|row| row.theory_ms.is_some()) {
             *text += &wrapped(&format!("  {DEFINITION_THEORY}."), "    ", columns);
         }
-        let Findings { text: answer, remarks, .. } = self.findings();
-        let conclusion =
-            brief::result_paragraph(&answer, columns) + &brief::notes(remarks, columns);
+        let Findings { text: answer, remarks, subject, .. } = self.findings();
+        let conclusion = brief::history_paragraphs(&self.rows, &subject, columns)
+            + &brief::result_paragraph(&answer, columns)
+            + &brief::notes(remarks, columns);
         let notes = self.notes.iter().cloned().chain(all_caveats(&self.rows)).map(|it| it.text);
         let notes = brief::notes(notes.chain(method::clock_error_note(&self.rows)), columns);
         let _ = writeln!(text, "{notes}\n{conclusion}");
@@ -598,6 +604,7 @@ pub(in crate::lab) fn write_wrapped(text: &mut String, head: &str, paragraph: &s
 mod tests {
     use super::*;
     use crate::lab::plan::config::tests::small_config;
+    use crate::lab::results::linearizability::tests::stale_read;
     use crate::lab::results::run::tests::sample_run;
 
     fn report(runs: Vec<Run>, fail_if: &str, baseline: Option<Baseline>) -> Report {
@@ -743,6 +750,26 @@ mod tests {
         let text = report.wide_text(None, true);
         assert!(text.contains("unfinished: eventual eager+push-pull, lan, 3 nodes"), "{text}");
         assert!(text.lines().nth(1).unwrap().contains(" - "), "{text}");
+    }
+
+    /// A violation fails the comparison only if the reads were linearizable ones.
+    #[test]
+    fn a_broken_promise_of_linearizability_fails_the_comparison() {
+        for (is_promised, outcome) in [(true, Outcome::Failed), (false, Outcome::Ok)] {
+            let (mut run, mut check) = (sample_run(0, 1), stale_read([0, 0]));
+            check.is_promised = is_promised;
+            run.record_linearizability(check);
+            let json = serde_json::to_string(&run).unwrap();
+            assert_eq!(serde_json::from_str::<Run>(&json).unwrap(), run);
+            let report = report(vec![run], "", None);
+            assert_eq!(report.outcome(), outcome);
+            for text in [report.brief_text(80), report.wide_text(None, false)] {
+                let text = text.replace('\n', " ");
+                assert!(text.contains("at bob returned the older value 0"), "{text}");
+                assert_eq!(text.contains("a fault of Quorumor"), is_promised, "{text}");
+                assert_eq!(text.contains("not-linearizable: eventual"), is_promised, "{text}");
+            }
+        }
     }
 
     /// A baseline yields ratios. With too few samples, or a configuration that the baseline lacks, the result is

@@ -5,6 +5,7 @@ pub(crate) mod axes;
 pub(crate) mod challenge;
 pub(crate) mod config;
 pub(crate) mod defaults;
+pub(super) mod history;
 pub(crate) mod mix;
 pub(crate) mod peak;
 pub(crate) mod point;

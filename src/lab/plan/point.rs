@@ -284,6 +284,11 @@ impl Point {
         self.consistency == Consistency::Strong
     }
 
+    /// Whether the point's reads are linearizable: those of strong mode, unless they are local.
+    pub(in crate::lab) fn promises_linearizability(&self) -> bool {
+        self.is_strong() && self.conditions.read_at != Some(ReadAt::Local)
+    }
+
     /// Returns the shards and replicas of a partitioned cluster, or `None` for an unpartitioned one.
     pub(in crate::lab) fn layout(&self) -> Option<Layout> {
         self.shape.and_then(Shape::layout)

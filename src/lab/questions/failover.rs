@@ -152,7 +152,10 @@ fn describe_worst_fault(rows: &[&Row]) -> Option<String> {
         (count, _) => format!(", and lost {}", counted(count, "acknowledged write")),
     };
     // The writes that were under way at the failing node are in no other count.
-    let drawn = row.runs[0].fault_timeline.as_ref().map_or(0, |it| it.count(Fate::Refused));
+    let drawn = row.runs[0]
+        .fault_timeline
+        .as_ref()
+        .map_or(0, |it| it.count(Fate::Refused).saturating_add(it.count(Fate::Unknown)));
     let first = &row.runs[0];
     let refusals = match drawn.saturating_sub(first.writes.saturating_sub(first.acked)) {
         0 => String::new(),

@@ -17,6 +17,7 @@ pub(super) mod choice;
 mod clocks;
 mod failover;
 mod gossip;
+pub(super) mod history;
 mod layouts;
 mod losses;
 mod modes;

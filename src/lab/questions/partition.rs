@@ -127,26 +127,32 @@ fn describe_writers(row: &Row) -> Option<String> {
     Some(format!("{writable} of {targeted} nodes{qualifier} in {} mode{voters}", row.mode_name()))
 }
 
-/// A row without a timeline has no count of delayed writes.
+/// A row without a timeline has no count of delayed writes, and counts all unacknowledged ones as refused.
 fn describe_costs(row: &Row) -> String {
     let (run, timeline) = (&row.runs[0], timeline(row));
-    let [refused, delayed, discarded] = match timeline {
+    let [refused, unknown, delayed, discarded] = match timeline {
         Some(it) => {
             let discarded = it.count(Fate::Discarded).saturating_add(it.count(Fate::Lost));
-            [it.count(Fate::Refused), it.count(Fate::Waited), discarded]
+            [it.count(Fate::Refused), it.count(Fate::Unknown), it.count(Fate::Waited), discarded]
         }
         None => [
             run.writes.saturating_sub(run.acked),
+            0,
             0,
             run.lost.saturating_add(run.conflicts as usize),
         ],
     };
     let mut parts = Vec::new();
     parts.extend((refused > 0).then(|| format!("refused {}", counted(refused, "write"))));
-    parts.extend((delayed > 0).then(|| match refused {
-        0 => format!("delayed {}", counted(delayed, "write")),
-        _ => format!("delayed {delayed}"),
-    }));
+    // Only the first count has the noun.
+    let writes =
+        |count: usize, is_first| if is_first { counted(count, "write") } else { count.to_string() };
+    if unknown > 0 {
+        parts.push(format!("left {} of unknown outcome", writes(unknown, parts.is_empty())));
+    }
+    if delayed > 0 {
+        parts.push(format!("delayed {}", writes(delayed, parts.is_empty())));
+    }
     parts.push(match (discarded, parts.is_empty()) {
         (0, true) => "lost no write".to_owned(),
         (0, false) => "lost none".to_owned(),

@@ -80,8 +80,11 @@ pub(in crate::lab) enum Fate {
     Acknowledged,
     /// It was acknowledged, but much later than usual.
     Waited,
-    /// It got an error, or no reply.
+    /// It got an error which says that nothing was changed. In a report of release 0.11.0 or earlier, this includes
+    /// `Unknown`.
     Refused,
+    /// It got another error or no reply, so it may or may not have happened.
+    Unknown,
     /// It was acknowledged, and then lost a conflict.
     Discarded,
     /// It was acknowledged, but no running machine has it.
@@ -116,7 +119,8 @@ impl FaultTimeline {
             let Some(issued) = write.issued_at.map(|at| at.as_secs_f64()) else { continue };
             let has_survived = history.arrivals_by_node.iter().any(|(_, at)| at[index].is_some());
             let fate = match wait(write) {
-                None => Fate::Refused,
+                None if write.is_refused => Fate::Refused,
+                None => Fate::Unknown,
                 Some(_) if !has_survived => Fate::Lost,
                 Some(_) if has_lost_conflict(write) => Fate::Discarded,
                 Some(wait) if wait > usual_wait_max => Fate::Waited,
@@ -164,9 +168,13 @@ impl FaultTimeline {
         self.counts.get(&fate).copied().unwrap_or(0)
     }
 
+    pub(in crate::lab) fn has_cut(&self) -> bool {
+        self.machines.iter().any(|it| !it.cut_off.is_empty())
+    }
+
     /// Returns the periods in which machines were cut off, or else those in which they were down.
     fn absences(&self) -> impl Iterator<Item = Period> {
-        let has_cut = self.machines.iter().any(|it| !it.cut_off.is_empty());
+        let has_cut = self.has_cut();
         self.machines
             .iter()
             .flat_map(move |it| if has_cut { &it.cut_off } else { &it.down })

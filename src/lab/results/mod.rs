@@ -5,6 +5,7 @@
 //! - `run` has a finished run with all its results, as JSON stores it.
 //! - `measures` has the figures that only some experiments produce.
 //! - `explanation` says why a run took its time, and `faults` what a failure or a partition did.
+//! - `linearizability` checks a history of reads and writes.
 //!
 //! Most other modules compute the one kind of figure that they are named after.
 
@@ -16,6 +17,8 @@ pub(super) mod faults;
 pub(super) mod footprint;
 pub(super) mod hosts;
 pub(super) mod inversions;
+pub(super) mod linearizability;
+pub(super) mod lost_write;
 pub(super) mod measures;
 pub(crate) mod network;
 pub(crate) mod note;

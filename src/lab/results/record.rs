@@ -82,6 +82,8 @@ pub(in crate::lab) struct Trace {
     pub(in crate::lab) issued_at: Option<Duration>,
     /// When the write was acknowledged, and with which stamp.
     pub(in crate::lab) ack: Option<(Duration, Stamp)>,
+    /// Whether it got an error which says that nothing was changed. Otherwise, without `ack`, its outcome is unknown.
+    pub(in crate::lab) is_refused: bool,
     /// The write's shard and dot, if the run has learnt them.
     pub(in crate::lab) dot: Option<(ShardId, Dot)>,
     /// When the write reached the last live replica. It is set when the run is evaluated.
@@ -198,6 +200,7 @@ impl Recorder {
                 planned: *planned,
                 issued_at: None,
                 ack: None,
+                is_refused: false,
                 dot: None,
                 reached_all_at: None,
                 read_back_latency: None,
@@ -456,6 +459,7 @@ pub(in crate::lab) mod tests {
             planned: plan(&[key])[0],
             issued_at: Some(ms(issued_ms)),
             ack,
+            is_refused: false,
             dot: None,
             reached_all_at: None,
             read_back_latency: None,

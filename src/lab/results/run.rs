@@ -23,6 +23,8 @@ use crate::lab::results::explanation::Explanation;
 use crate::lab::results::faults::FaultTimeline;
 use crate::lab::results::footprint::{Footprint, PLOTTED_RUNS_MAX};
 use crate::lab::results::inversions::Inversions;
+use crate::lab::results::linearizability::Linearizability;
+use crate::lab::results::lost_write::LostWrite;
 use crate::lab::results::measures::{Measures, count_writers_in_cut, slowest_downlink_mbit};
 use crate::lab::results::note::Note;
 use crate::lab::results::plots::Plots;
@@ -198,6 +200,12 @@ pub(crate) struct Run {
     /// Present in the first run of a load during which a node fails or the network is cut.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) fault_timeline: Option<FaultTimeline>,
+    /// One write that a cut of that timeline has cost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) lost_write: Option<LostWrite>,
+    /// The check of the run's history. Other stores and programs have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) linearizability: Option<Linearizability>,
     /// The rate of the slowest downlink, if the profile limits one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) downlink_mbit: Option<f64>,
@@ -346,6 +354,23 @@ impl Run {
     pub(in crate::lab) fn record_reader(&mut self, name: &str, latencies: Vec<Duration>) {
         let median_ms = Samples::new(latencies, 0).summary().p50;
         self.read_p50_ms_by_peer.extend(median_ms.map(|ms| (name.to_owned(), ms)));
+    }
+
+    /// Records the check of the run's history. A violation fails the run only if linearizability was promised.
+    pub(in crate::lab) fn record_linearizability(&mut self, check: Linearizability) {
+        if check.is_fault() {
+            self.verdict = Verdict::NotLinearizable;
+        }
+        self.linearizability = Some(check);
+    }
+
+    /// Returns the time in which the median write was acknowledged and reached all nodes. A cut delays most writes, so
+    /// after one it is the time of the fastest quarter. It is zero if no write reached all nodes.
+    pub(in crate::lab) fn spread_time(&self) -> Duration {
+        let time =
+            |it: &Trace| Some(it.reached_all_at?.max(it.ack?.0).saturating_sub(it.issued_at?));
+        let times = Samples::new(self.traces.iter().filter_map(time).collect(), 0);
+        times.percentile(if self.cut_writers.is_some() { 25 } else { 50 }).unwrap_or_default()
     }
 
     /// The layout, if layouts are compared.

@@ -24,6 +24,8 @@ pub(crate) enum Verdict {
     Diverged,
     /// No live node holds some acknowledged write.
     Lost,
+    /// No order explains the history of strong mode's writes and linearizable reads.
+    NotLinearizable,
 }
 
 impl Verdict {
@@ -52,6 +54,7 @@ impl Verdict {
             Verdict::Unfinished => "unfinished",
             Verdict::Diverged => "diverged",
             Verdict::Lost => "lost",
+            Verdict::NotLinearizable => "not-linearizable",
         }
     }
 }

@@ -16,6 +16,7 @@ mod capacity;
 mod clock;
 mod disks;
 mod explain;
+mod history;
 mod outage;
 mod run;
 mod session;
@@ -47,6 +48,7 @@ use crate::server::rpc::probe::{
 use crate::server::rpc::{Request, Response, Responses};
 use capacity::Capacities;
 use disks::Disks;
+use history::HISTORY_KEYS;
 use outage::CUT_PERIOD;
 use run::{READ_KEYS, Runner};
 use session::{COORDINATOR, Session};
@@ -387,7 +389,8 @@ impl Attached<'_> {
             }
             for run in 0..self.config.runs {
                 (self.on_update)(Update::Run { point, total });
-                let run = self.run_once(&runner, run, (mode, epoch), makes_cut).await?;
+                let turn = measurements.runs.len();
+                let run = self.run_once(&runner, (run, turn), (mode, epoch), makes_cut).await?;
                 let machines = run.fault_timeline.iter().flat_map(|it| &it.machines);
                 let missing = machines.filter(|it| it.lacks_records).map(|it| it.name.clone());
                 let missing = listed(missing, "and");
@@ -413,8 +416,8 @@ impl Attached<'_> {
         cluster: &Description,
     ) -> Result<(), AttachError> {
         let mode_to_restore = self.switches_mode(cluster).then_some((cluster.mode, cluster.epoch));
-        // The reads of a run use additional keys.
-        let keys = self.config.keys + READ_KEYS;
+        // The reads and the history of a run use additional keys.
+        let keys = self.config.keys + READ_KEYS + HISTORY_KEYS;
         // The nodes need the absent members only in order to leave them out of a mode switch.
         let absent = session
             .absent()
@@ -434,10 +437,11 @@ impl Attached<'_> {
 
     /// Measures one run while it monitors the peers for dropouts. Fails if more than half of the members have dropped
     /// out, if an expected failure does not happen, or if a peer's mode and epoch no longer equal `mode_and_epoch`.
+    /// `turn` counts the runs of all points.
     async fn run_once<R: MemberRpc>(
         &self,
         runner: &Runner<'_, R>,
-        run: usize,
+        (run, turn): (usize, usize),
         mode_and_epoch: (Mode, u32),
         makes_cut: bool,
     ) -> Result<Run, AttachError> {
@@ -484,6 +488,7 @@ impl Attached<'_> {
                 run.dropouts =
                     away.map(|it| it.as_dropout(monitor.was_primary(&it.name))).collect();
             }
+            run.lost_write = load.lost_write(&timeline, &session.names());
             run.fault_timeline = Some(timeline);
         }
         let members = session.ids().len() + session.absent().len();
@@ -498,6 +503,11 @@ impl Attached<'_> {
             return Err(AttachError::NoFailure);
         }
         let disks = Disks::read(session).await?.since(&disks_before);
+        // This comes after all figures, so that it changes none. A run with a cut has checked its load.
+        if run.linearizability.is_none() {
+            let check = Box::pin(runner.check_history(&run, turn, load.offsets)).await?;
+            run.record_linearizability(check);
+        }
         if session
             .await_ready()
             .await?

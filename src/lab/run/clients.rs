@@ -29,6 +29,8 @@ use crate::lock::Mutex;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::shard::narration::recording::Note;
+use crate::protocol::wire::outcome::Written;
+use crate::sim::linearizable::Unanswered;
 
 /// The number of probes in a run, and the time between their starts.
 const PROBES: u32 = 120;
@@ -118,7 +120,10 @@ impl<B: Testbed> Clients<'_, B> {
         let count = keys.len();
         // These values are numbered after the load's writes, so that a read cannot mistake them for one.
         let set = |key| async move {
-            self.testbed.set(0, &key_name(key), &workload.value(planned_writes.len() + key)).await
+            self.testbed
+                .set(0, &key_name(key), &workload.value(planned_writes.len() + key))
+                .await
+                .ok()
         };
         let keys = times.zip(keys).collect();
         open_loop(self.testbed, keys, set, FORMING_TIME_MAX).await.len() == count
@@ -137,6 +142,7 @@ impl<B: Testbed> Clients<'_, B> {
                     &workload.value(planned_writes.len() + key),
                 )
                 .await
+                .ok()
         };
         open_loop(self.testbed, keys.collect(), set, point.deadline).await;
     }
@@ -150,7 +156,7 @@ impl<B: Testbed> Clients<'_, B> {
             let mut rng = self.client_rng(number as usize);
             let (key, writer) = (format!("read-probe{number}"), rng.usize(..nodes.len()));
             let reader = nodes[(writer + rng.usize(1..nodes.len())) % nodes.len()];
-            testbed.set(nodes[writer], key.as_bytes(), b"probe").await?;
+            testbed.set(nodes[writer], key.as_bytes(), b"probe").await.ok()?;
             let acked_at = testbed.now();
             let delay_ms = PROBE_DELAYS_MS[number as usize % PROBE_DELAYS_MS.len()];
             testbed.sleep(Duration::from_millis(delay_ms)).await;
@@ -178,14 +184,15 @@ impl<B: Testbed> Clients<'_, B> {
             (trace.planned, trace.issued_at) = (write, Some(issued_at))
         });
         let written = match value {
-            Some(value) => testbed.set(write.node, &key, &value).await?,
-            None => testbed.append(write.node, &key, APPENDED_BYTES).await?,
+            Some(value) => testbed.set(write.node, &key, &value).await,
+            None => testbed.append(write.node, &key, APPENDED_BYTES).await,
         };
-        let replicas = &placement.shards.get(usize::from(written.shard.0))?.replicas;
-        if point.conditions.guarantee == Some(Guarantee::Majority) && replicas.len() > 1 {
-            // The writer's own copy and `replicas.len() / 2` others are a majority.
-            testbed.wait_copies(write.node, written, replicas.len() / 2, replicas).await;
+        if written == Err(Unanswered::Refused) {
+            run_state.recorder.amend_trace(write.index, |trace| trace.is_refused = true);
         }
+        let written = written.ok()?;
+        let replicas = &placement.shards.get(usize::from(written.shard.0))?.replicas;
+        self.await_copies(write.node, written).await;
         let acked_at = run_state.elapsed(testbed.now());
         let sent_at = run_state.load_start() + issued_at;
         testbed.record(write.node, Note::Reply { stamp: written.stamp, sent_at });
@@ -227,6 +234,19 @@ impl<B: Testbed> Clients<'_, B> {
             is_in_time,
             found_write,
         })
+    }
+
+    /// With `--consistency majority`, waits until a majority of the replicas has the write that `node` made.
+    pub(super) async fn await_copies(&self, node: usize, written: Written) {
+        if self.point.conditions.guarantee == Some(Guarantee::Majority)
+            && let Some(shard) = self.placement.shards.get(usize::from(written.shard.0))
+            && shard.replicas.len() > 1
+        {
+            // The writer's own copy and half of the replicas, rounded down, are a majority.
+            self.testbed
+                .wait_copies(node, written, shard.replicas.len() / 2, &shard.replicas)
+                .await;
+        }
     }
 
     /// A client that only reads.

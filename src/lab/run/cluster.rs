@@ -36,12 +36,13 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::narration::recording::{Note, Timeline};
 use crate::protocol::wire::event::Event;
-use crate::protocol::wire::outcome::Written;
+use crate::protocol::wire::outcome::{Outcome, Written};
 use crate::server::host::Recording;
-use crate::server::measure::links;
+use crate::server::measure::{is_refusal, links};
 use crate::server::requests::Client;
 use crate::server::rpc::probe::Echoes;
 use crate::server::{Node, NodeConfig, StorageConfig};
+use crate::sim::linearizable::Unanswered;
 
 /// Limits the number of concurrent handshakes times the number of link ends, n × (n − 1). That allows 2 handshakes at
 /// 100 nodes, and 33 at 25. All nodes use one network thread, and a burst of handshakes that delays it makes their
@@ -304,8 +305,8 @@ impl Testbed for RealTestbed<'_> {
             .for_each(|it| it.begin(now));
     }
 
-    async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {
-        self.node(node)?.requests().set(key, value).await.written.last().copied()
+    async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Result<Written, Unanswered> {
+        written_in(&self.node(node).ok_or(Unanswered::Refused)?.requests().set(key, value).await)
     }
 
     async fn get(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>> {
@@ -316,11 +317,12 @@ impl Testbed for RealTestbed<'_> {
         self.read(node, key, Client { accepts_stale: true, ..Client::default() }).await
     }
 
-    async fn append(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {
+    async fn append(&self, node: usize, key: &[u8], value: &[u8]) -> Result<Written, Unanswered> {
         let append = Text::Append { key: Argument(key), value: Argument(value) };
         let mut task = Task::from(Operation::Text(append));
         task.context.decides_locally = true;
-        self.node(node)?.requests().submit(Client::default(), &task).await.written.last().copied()
+        let node = self.node(node).ok_or(Unanswered::Refused)?;
+        written_in(&node.requests().submit(Client::default(), &task).await)
     }
 
     async fn wait_copies(&self, node: usize, written: Written, count: usize, _: &[usize]) {
@@ -391,6 +393,12 @@ impl Testbed for RealTestbed<'_> {
         sent.extend(self.silenced_nodes.lock().values().flat_map(|(_, sent)| sent));
         sent
     }
+}
+
+/// Returns the write that a command has made, or why it is not acknowledged.
+fn written_in(outcome: &Outcome) -> Result<Written, Unanswered> {
+    let why = || if is_refusal(outcome) { Unanswered::Refused } else { Unanswered::Unknown };
+    outcome.written.last().copied().ok_or_else(why)
 }
 
 /// Traffic counters: (message kind, count, bytes).

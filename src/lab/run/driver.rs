@@ -18,6 +18,7 @@ use crate::lab::results::explanation::{Evidence, Explanation, PeerNotes, RoundTr
 use crate::lab::results::faults::FaultTimeline;
 use crate::lab::results::footprint::Footprint;
 use crate::lab::results::hosts::Hosts;
+use crate::lab::results::lost_write::LostWrite;
 use crate::lab::results::placement::{Placement, ShardNodes};
 use crate::lab::results::record::{
     AVAILABLE_WITHIN, Costs, DeliveryHop, Measured, NodeEnd, Observed, Trace,
@@ -29,11 +30,11 @@ use crate::lab::results::statistics::{Samples, milliseconds, rounded};
 use crate::lab::results::traffic::Traffic;
 use crate::lab::results::verdict::Verdict;
 use crate::lab::run::clients::{AnsweredRead, Clients};
-use crate::lab::run::explain;
 use crate::lab::run::fault_watch::FaultWatch;
 use crate::lab::run::observations::RunState;
 use crate::lab::run::outages::Outages;
 use crate::lab::run::testbed::Testbed;
+use crate::lab::run::{explain, history};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::shard::Shard;
 
@@ -88,6 +89,8 @@ pub(in crate::lab) async fn measure(
     if point.conditions.joiner.is_some() {
         measure_catch_up(testbed, point, &mut run).await?;
     }
+    // This comes last, so that it changes none of the figures.
+    run.record_linearizability(Box::pin(history::check(&clients, &run, &load.names)).await);
     Ok(run)
 }
 
@@ -207,6 +210,10 @@ async fn evaluate(clients: &Clients<'_, impl Testbed>, load: &Load) -> Run {
     let mut run = Run::new(point, run_state.run, &run_state.recorder, observed);
     run.traces.iter_mut().for_each(|it| it.planned.node = load.profile_indexes[it.planned.node]);
     (run.stranded, run.fault_timeline) = (stranded_count, load.timeline.clone());
+    run.lost_write = load.timeline.as_ref().and_then(|timeline| {
+        let history = run_state.recorder.history_at(testbed.running().into_iter());
+        LostWrite::find(timeline, &history, &load.names, |it| run_state.has_lost_conflict(it))
+    });
     run.durability = vec![point.durability()];
     run.busy_percent = load.cpu.as_ref().map(|cpu| cpu.busy_percent);
     run.measures.queued_percent = load.cpu.as_ref().map(|cpu| cpu.queued_percent);

@@ -82,7 +82,7 @@ pub(super) async fn make_pairs(
         let value = value_of_write(!0, key, point.value_bytes.max(VALUE_HEAD_BYTES));
         let (key, sent_at) = (key_name(key), now());
         testbed.record(writer, Note::Request);
-        let stamp = testbed.set(writer, &key, &value).await?.stamp;
+        let stamp = testbed.set(writer, &key, &value).await.ok()?.stamp;
         testbed.record(writer, Note::Reply { stamp, sent_at });
         let began = now();
         testbed.record(reader, Note::Request);

@@ -28,10 +28,8 @@ use crate::lab::run::observations::RunState;
 use crate::lab::run::testbed::{Testbed, value_in};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::StoredTable;
-use crate::protocol::command::operation::Answer;
 use crate::protocol::model::config::FANOUT_DEFAULT;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::copies::{Copies, RETRY_DELAY_MIN};
@@ -39,8 +37,9 @@ use crate::protocol::shard::narration::recording::{Note, Timeline};
 use crate::protocol::wire::outcome::{Token, Written};
 use crate::server::rpc::probe::Echoes;
 use crate::sim::experiment::Experiment;
+use crate::sim::linearizable::Unanswered;
 use crate::sim::plan::{Settings, StrongSettings};
-use crate::sim::rig::{Rig, RigOptions, RigOutput};
+use crate::sim::rig::{CommandReply, Rig, RigOptions, RigOutput};
 
 /// Performs run number `run` of `point`.
 pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> {
@@ -120,9 +119,6 @@ enum Awaited {
     Node(usize),
 }
 
-/// The answer to a command, with the stamp and dot of its write if it made one; `None` if it was refused.
-type Reply = Option<(Answer, Option<(Stamp, Dot)>)>;
-
 /// The simulated cluster, and the clients that wait for it.
 struct State {
     rig: Rig,
@@ -132,7 +128,7 @@ struct State {
     /// The waker of each wait, by what it waits for and its id.
     wakers: BTreeMap<(Awaited, u64), Waker>,
     /// The replies that their clients have not taken yet.
-    replies: BTreeMap<Token, Reply>,
+    replies: BTreeMap<Token, CommandReply>,
     /// The progress of each `WAIT` that is under way.
     copy_waits: BTreeMap<Token, Copies>,
 }
@@ -215,15 +211,21 @@ impl SimulatedTestbed<'_> {
         state.process_output(self.run_state, node);
     }
 
-    /// Sends the write command `name` with a key and a value. Returns `None` if it was refused.
-    async fn write(&self, node: usize, name: &[u8], key: &[u8], value: &[u8]) -> Option<Written> {
+    /// Sends the write command `name` with a key and a value.
+    async fn write(
+        &self,
+        node: usize,
+        name: &[u8],
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<Written, Unanswered> {
         let (_, written) = self.request(node, &[name, key, value]).await?;
-        let (stamp, dot) = written?;
-        Some(Written { shard: self.state.borrow().layout.shard_of(key), stamp, dot })
+        let (stamp, dot) = written.ok_or(Unanswered::Unknown)?;
+        Ok(Written { shard: self.state.borrow().layout.shard_of(key), stamp, dot })
     }
 
     /// Sends a command to a node, and waits for its reply.
-    async fn request(&self, node: usize, arguments: &[&[u8]]) -> Reply {
+    async fn request(&self, node: usize, arguments: &[&[u8]]) -> CommandReply {
         let token = Token(self.next_id());
         self.act(node, |rig| rig.submit(node, token, arguments));
         self.wait(Awaited::Reply(token), |state| state.replies.remove(&token)).await
@@ -273,12 +275,12 @@ impl Testbed for SimulatedTestbed<'_> {
         self.act(profile_node_zero, |rig| rig.begin_profile(profile_node_zero));
     }
 
-    async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {
+    async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Result<Written, Unanswered> {
         self.write(node, b"SET", key, value).await
     }
 
     async fn get(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>> {
-        let (answer, _) = self.request(node, &[b"GET", key]).await?;
+        let (answer, _) = self.request(node, &[b"GET", key]).await.ok()?;
         value_in(answer)
     }
 
@@ -287,7 +289,7 @@ impl Testbed for SimulatedTestbed<'_> {
         value_in(state.rig.read_locally(node, state.layout.shard_of(key), &[b"GET", key])?)
     }
 
-    async fn append(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {
+    async fn append(&self, node: usize, key: &[u8], value: &[u8]) -> Result<Written, Unanswered> {
         self.write(node, b"APPEND", key, value).await
     }
 

@@ -10,6 +10,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::shard::narration::recording::{Note, Timeline};
 use crate::protocol::wire::outcome::Written;
 use crate::server::rpc::probe::Echoes;
+use crate::sim::linearizable::Unanswered;
 
 /// Extracts the value from the answer to a `GET`. Returns `Some(None)` for a missing key, and `None` for an error.
 pub(super) fn value_in(answer: Answer) -> Option<Option<Vec<u8>>> {
@@ -20,8 +21,8 @@ pub(super) fn value_in(answer: Answer) -> Option<Option<Vec<u8>>> {
     }
 }
 
-/// A cluster to run an experiment on, with nodes numbered from 0. Requests return `None` if they are refused. The
-/// testbed adds no time limit to them.
+/// A cluster to run an experiment on, with nodes numbered from 0. Reads return `None` if they fail. The testbed
+/// adds no time limit to requests.
 pub(in crate::lab) trait Testbed: Hosts {
     fn now(&self) -> Time;
 
@@ -34,7 +35,7 @@ pub(in crate::lab) trait Testbed: Hosts {
     fn start_profile(&self, profile_node_zero: usize);
 
     /// `SET`. Returns the write's shard, stamp and dot.
-    async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written>;
+    async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Result<Written, Unanswered>;
 
     /// `GET`. Returns `Some(None)` for a missing key.
     async fn get(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>>;
@@ -43,7 +44,7 @@ pub(in crate::lab) trait Testbed: Hosts {
     async fn get_locally(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>>;
 
     /// `APPEND`, decided by the node's own copy of the value, as with `--conditional-writes local`.
-    async fn append(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written>;
+    async fn append(&self, node: usize, key: &[u8], value: &[u8]) -> Result<Written, Unanswered>;
 
     /// `WAIT` at `node` for `count` further copies among these `replicas`.
     async fn wait_copies(&self, node: usize, written: Written, count: usize, replicas: &[usize]);

@@ -29,6 +29,7 @@ use super::rpc::member::{
 use crate::net::LinkFault;
 use crate::protocol::command::operation::Operation;
 use crate::protocol::model::id::ShardId;
+use crate::protocol::wire::outcome::{self, Failure, Refusal};
 
 /// Carries out a command that a member, possibly this node, has sent. A command about one shard goes to this node's
 /// replica of `shard`, or to its home replica if none is given.
@@ -94,6 +95,17 @@ pub(crate) async fn serve(
             CommandOutput::Faults(faults)
         }
     })
+}
+
+/// Whether a write has certainly changed nothing, and never will. After any other failure its outcome is unknown.
+pub(crate) fn is_refusal(outcome: &outcome::Outcome) -> bool {
+    let Err(failure) = &outcome.answer else { return false };
+    outcome.written.is_empty()
+        && match failure.clone().without_details() {
+            Failure::Refused(why) => why != Refusal::Unknown,
+            Failure::ShardDown(_) | Failure::ShardBusy(_) | Failure::NotFormed => true,
+            _ => false,
+        }
 }
 
 /// Decodes and executes an operation, as if a client of this node had sent it.

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use twox_hash::XxHash3_64;
 
+use super::is_refusal;
 use super::outage::Outage;
 use crate::lock::Mutex;
 use crate::protocol::command::context::Context;
@@ -127,6 +128,7 @@ pub(super) struct Phase {
     seed: u64,
     value_bytes: usize,
     pub(super) reads: Mutex<Vec<AnsweredRead>>,
+    pub(super) refused_writes: Mutex<Vec<usize>>,
     pub(super) outage: Arc<Outage>,
     /// How many copies on peers a write waits for. It is `Some` exactly if the plan has a `variation`, its optional
     /// overrides, because this setting is one of them.
@@ -165,6 +167,7 @@ impl Phase {
             seed,
             value_bytes,
             reads: Mutex::default(),
+            refused_writes: Mutex::default(),
             outage: Arc::default(),
             required_copies: variation.map(|it| it.copies),
             unfinished_steps: AtomicUsize::new(steps.len()),
@@ -261,6 +264,8 @@ impl Phase {
             let probe_write =
                 ProbeWrite { write: step.write, shard: written.shard, dot: written.dot };
             self.writes.lock().own.push(probe_write);
+        } else if is_refusal(&outcome) {
+            self.refused_writes.lock().push(step.write);
         }
     }
 

@@ -177,6 +177,9 @@ impl Probes {
             Command::Reads => {
                 return Ok(Outcome::Reads(renew_and_get_phase()?.reads.lock().clone()));
             }
+            Command::Refusals => {
+                return Ok(Outcome::Refusals(renew_and_get_phase()?.refused_writes.lock().clone()));
+            }
             Command::Capacity => return Ok(Outcome::Capacity(capacity(admin))),
             Command::Clients => return Ok(Outcome::Clients(clients::own(redis, &self.handles))),
             Command::CheckClients => {

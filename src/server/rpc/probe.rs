@@ -134,6 +134,8 @@ pub(crate) enum Command {
     Clients,
     /// Asks all members for their clients. Refused if one has any, or cannot answer.
     CheckClients,
+    /// Returns [`Outcome::Refusals`]; needs wire level 31.
+    Refusals,
 }
 
 /// The clients of one node.
@@ -332,6 +334,8 @@ pub(crate) enum Outcome {
     Outage(OutageRecords),
     Reads(Vec<AnsweredRead>),
     Clients(Clients),
+    /// The numbers of the phase's writes that the node has refused, and that therefore changed nothing.
+    Refusals(Vec<usize>),
 }
 
 /// Why a [`Command`] was not carried out.

@@ -83,6 +83,15 @@ pub enum Outcome {
     },
 }
 
+/// Why a request has no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unanswered {
+    /// It was not executed and never will be.
+    Refused,
+    /// It may take effect at any time, or never.
+    Unknown,
+}
+
 /// A request and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {

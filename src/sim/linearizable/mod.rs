@@ -43,6 +43,7 @@ mod verdict;
 mod witness;
 mod zones;
 
+pub(crate) use history::Unanswered;
 pub use history::{Action, Answer, History, Operation, OperationId, Outcome, Witness};
 pub use search::Budget;
 pub use stale::StaleRead;

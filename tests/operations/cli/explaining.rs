@@ -111,9 +111,10 @@ fn a_fault_s_answer_names_the_voters_and_the_refusals_that_it_draws() {
     {
         let report = compare(&format!("{question} --simulate --consistency strong"));
         let last = items(&report["runs"]).next_back().unwrap();
-        let refused = &last["fault_timeline"]["counts"]["refused"];
+        let count = |fate: &str| last["fault_timeline"]["counts"][fate].as_u64().unwrap_or(0);
+        let (refused, failed) = (count("refused"), count("refused") + count("unknown"));
         let text = redrawn(&report).0;
-        let words = [format!("refused {refused} write"), format!("{refused} failed with it")];
+        let words = [format!("refused {refused} write"), format!("{failed} failed with it")];
         assert!(words.iter().any(|it| text.contains(it)), "{refused}: {text}");
     }
 }

@@ -3,6 +3,7 @@
 
 mod experiments;
 mod explaining;
+mod history;
 mod honesty;
 mod import;
 mod lecture;

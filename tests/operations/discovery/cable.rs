@@ -85,6 +85,12 @@ fn a_pulled_cable_shows_what_each_mode_costs() {
     assert!(count(eventual, "refused") == 0.0 && count(strong, "discarded") == 0.0);
     assert!(strong["stale_reads"]["stale"] == 0 && number(&strong["stale_reads"]["reads"]) > 100.0);
     assert!(machines(strong).iter().all(|it| it["is_voter"] == true));
+    // The history is that of the load, with the cut.
+    let check = &strong["linearizability"];
+    assert!(check["finding"] == "no-violation" && number(&check["operations"]) > 200.0, "{check}");
+    let failed = [number(&check["refused_writes"]), number(&check["unknown_writes"])];
+    assert_eq!(failed, [count(strong, "refused"), count(strong, "unknown")]);
+    assert!(said.contains("Eventual mode was not linearizable") && said.contains("One lost write"));
 
     // Of the sides that have written a key, all but one lose their last write.
     let cut = &machines(eventual)[0]["cut_off"][0];

@@ -23,6 +23,12 @@ pub(crate) fn assert_measured(done: &Finished, nodes: usize) -> String {
     let report: Value = serde_json::from_str(&done.stdout).expect("JSON");
     for run in [&report["runs"][0], &report["runs"][1]] {
         assert!(run["nodes"] == nodes && run["acked"] == 20 && run["lost"] == 0, "{run}");
+        let check = &run["linearizability"];
+        assert!(
+            check["operations"] == 8 && check["clock_error_ms"].as_f64() > Some(0.0),
+            "{check}"
+        );
+        assert_eq!(check["is_promised"], run["consistency"] == "strong");
     }
     assert_ne!(report["runs"][0]["consistency"], report["runs"][1]["consistency"]);
     report["notes"].to_string()
@@ -154,6 +160,8 @@ fn probes_are_timed_by_their_dots_and_leave_no_traces(setup: Setup) {
     if !setup.is_strong {
         assert!(measured["conflicts"].as_u64() > Some(0), "{measured}");
     }
+    let finding = if setup.is_strong { "no-violation" } else { "violation" };
+    assert_eq!(measured["linearizability"]["finding"], finding, "{}", measured["linearizability"]);
 
     assert!(
         fleet

@@ -137,11 +137,12 @@ impl Pen {
     pub(super) const LOST: Self = Self(usize::MAX - 4);
     pub(super) const CAUGHT_UP: Self = Self(usize::MAX - 5);
     pub(super) const STALE: Self = Self(usize::MAX - 6);
+    pub(super) const UNKNOWN: Self = Self(usize::MAX - 7);
 
     fn colour(self) -> RGBColor {
         match self {
             Self::BLACK | Self::CAUGHT_UP => BLACK,
-            Self::GREY => RGBColor(120, 120, 120),
+            Self::GREY | Self::UNKNOWN => RGBColor(120, 120, 120),
             Self::REFUSED => COLOURS[1],
             Self::DISCARDED => COLOURS[3],
             Self::LOST => COLOURS[5],
@@ -158,6 +159,7 @@ impl Pen {
             Self::LOST => LEFT,
             Self::CAUGHT_UP => RIGHT,
             Self::STALE => DOT,
+            Self::UNKNOWN => SHAPES[3],
             // The black dot is taken.
             Self(number) if self.colour() == BLACK => {
                 SHAPES[1 + number / COLOURS.len() % (SHAPES.len() - 1)]

@@ -23,7 +23,7 @@ pub(super) fn figure(rows: &[(&Row, String)]) -> Option<(Figure, Vec<(String, Pe
     let seconds = timelines.iter().map(|(it, _)| it.seconds).reduce(f64::max)?;
     let panels = timelines.iter().map(|(timeline, label)| draw(timeline, label, seconds));
     // The other fates have no marker, and are named in the panels.
-    let fates = [Fate::Refused, Fate::Discarded, Fate::Lost];
+    let fates = [Fate::Refused, Fate::Unknown, Fate::Discarded, Fate::Lost];
     let met = fates
         .into_iter()
         .filter(|fate| timelines.iter().any(|(it, _)| it.counts.contains_key(fate)));
@@ -54,6 +54,7 @@ fn style(fate: Fate) -> (&'static str, Pen) {
         Fate::Acknowledged => ("writes", Pen(2)),
         Fate::Waited => ("waiting", Pen(4)),
         Fate::Refused => ("write refused", Pen::REFUSED),
+        Fate::Unknown => ("outcome unknown", Pen::UNKNOWN),
         Fate::Discarded => ("acknowledged, then discarded in a conflict", Pen::DISCARDED),
         Fate::Lost => ("acknowledged, but only at the failed machine", Pen::LOST),
     }
@@ -123,6 +124,7 @@ fn summary(timeline: &FaultTimeline) -> String {
             Fate::Acknowledged => return None,
             Fate::Waited => format!("{count} waited up to {} ms", short(timeline.longest_wait_ms)),
             Fate::Refused => format!("{count} refused"),
+            Fate::Unknown => format!("{count} unknown"),
             Fate::Discarded => format!("{count} discarded"),
             Fate::Lost => format!("{count} lost"),
         })

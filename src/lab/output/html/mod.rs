@@ -14,6 +14,7 @@ mod curves;
 mod faults;
 mod graph;
 pub(crate) mod handout;
+mod history;
 mod lanes;
 mod layouts;
 mod one_write;
@@ -134,6 +135,7 @@ struct Source<'a> {
     /// The prefix `A: ` or `B: ` if the page shows two comparisons, or else empty.
     tag: &'static str,
     method: String,
+    histories: history::Histories,
 }
 
 /// A result row, with the label and the pen (colour and marker) that it has throughout the page.
@@ -173,7 +175,7 @@ impl<'a> Source<'a> {
         if rows.iter().all(|row| row.runs[0].plots.is_none()) {
             method = format!("{method} {NO_PLOTS_NOTE}");
         }
-        Self { comparison, tag, method }
+        Self { comparison, tag, method, histories: history::Histories::of(comparison) }
     }
 }
 

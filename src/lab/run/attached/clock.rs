@@ -41,6 +41,11 @@ impl Offset {
         duration((self.high - self.low).abs() / 2.0)
     }
 
+    /// Returns the most by which `to_coordinator` can be wrong, even if the clock has not drifted evenly until `later`.
+    pub(super) fn error_until(self, later: Self) -> Duration {
+        self.error().max(later.error()) + duration((later.estimate() - self.estimate()).abs())
+    }
+
     /// Converts a time on the coordinator's clock to the peer's clock.
     pub(super) fn to_peer(self, time: Duration) -> Duration {
         duration(time.as_secs_f64() + self.estimate())
@@ -98,5 +103,7 @@ mod tests {
     fn drift_is_interpolated() {
         let (before, after) = (call(0, 300, 0, 0), call(1_000, 310, 0, 0));
         assert_eq!(before.to_coordinator(after, seconds(805)), seconds(500));
+        // The clock may also have gained it all at once.
+        assert_eq!(before.error_until(after), seconds(10));
     }
 }

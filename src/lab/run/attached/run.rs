@@ -7,7 +7,8 @@
 //! 1. The *load phase* issues the planned writes, and measures convergence and cost.
 //! 2. The *read phase*, if needed, writes fresh keys and reads them at other peers, to measure stale reads.
 //!
-//! The module `explain` observes the first, and `outage` adds to it what a run with a pulled cable needs.
+//! The module `explain` observes the first, and `outage` adds to it what a run with a pulled cable needs. The module
+//! `history` adds a last phase, once all figures are taken.
 //!
 //! Peers are identified by their numbers in the `Session`. The session writes only keys of its own, the *probe keys*,
 //! which are numbered too.
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 use async_io::Timer;
 
 use super::clock::Offset;
+use super::history;
 use super::outage::{self, Observations};
 use super::session::{ByPeer, POLL_INTERVAL, Session};
 use super::watch::{Control, Ending};
@@ -27,7 +29,8 @@ use crate::lab::plan::point::Point;
 use crate::lab::plan::read_at::ReadAt;
 use crate::lab::plan::workload::PlannedWrite;
 use crate::lab::results::explanation::Evidence;
-use crate::lab::results::faults::TimedRead;
+use crate::lab::results::faults::{FaultTimeline, TimedRead};
+use crate::lab::results::lost_write::LostWrite;
 use crate::lab::results::record::{
     Costs, DeliveryHop, History, Measured, NodeEnd, Observed, ReachedBy, Recorder,
 };
@@ -36,6 +39,7 @@ use crate::lab::results::staleness::Read;
 use crate::lab::results::statistics::{Samples, rounded};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::id::ShardId;
+use crate::protocol::model::level::LEVEL_31;
 use crate::protocol::model::stamp::Stamp;
 use crate::server::rpc::member::Snapshot;
 use crate::server::rpc::probe::{
@@ -72,6 +76,21 @@ pub(super) struct Load {
     pub(super) losers: BTreeSet<(usize, Stamp)>,
     pub(super) reads: Vec<TimedRead>,
     pub(super) outage: Observations,
+    /// The clocks' offsets at the end of the run.
+    pub(super) offsets: ByPeer<Offset>,
+}
+
+impl Load {
+    /// Returns one write that a cut of `timeline` has cost. `names` is by peer number.
+    pub(super) fn lost_write(
+        &self,
+        timeline: &FaultTimeline,
+        names: &[String],
+    ) -> Option<LostWrite> {
+        LostWrite::find(timeline, &self.history, names, |write| {
+            write.ack.is_some_and(|(_, stamp)| self.losers.contains(&(write.planned.key, stamp)))
+        })
+    }
 }
 
 /// A finished phase. All times count from its start, on the coordinator's clock.
@@ -87,6 +106,10 @@ pub(super) struct Phase {
     costs: Costs,
     /// Bounds the error of a time difference between any two peers.
     clock_error: Duration,
+    /// Bounds the error of each peer's times, however its clock has drifted.
+    pub(super) clock_errors: ByPeer<Duration>,
+    /// The numbers of the writes that changed nothing. Below wire level 31 the peers cannot tell, and it is empty.
+    pub(super) refused_writes: BTreeSet<usize>,
 }
 
 /// The dots of a phase's writes, and when they reached each peer. Empty for a phase that only measures reads.
@@ -213,12 +236,18 @@ impl<R: MemberRpc> Runner<'_, R> {
             };
             run.explanation = Box::pin(self.explain(evidence, &mut offsets)).await?;
         }
+        if self.point.cuts_network {
+            run.record_linearizability(
+                self.check(&history::requests(&load, &steps), Duration::ZERO),
+            );
+        }
         let load = Load {
             started_at: load.started_at.unwrap_or_else(Instant::now),
             losers: load.arrivals.losers.unwrap_or_default(),
             reads: outage::judge_reads(&load.reads, &history.writes, load.clock_error),
             outage: load.outage,
             history,
+            offsets,
         };
         Ok((run, load))
     }
@@ -260,6 +289,9 @@ impl<R: MemberRpc> Runner<'_, R> {
             recorder.amend_trace(probe_write.write, |trace| {
                 trace.dot = Some((probe_write.shard, probe_write.dot))
             });
+        }
+        for write in load.refused_writes.range(..write_count) {
+            recorder.amend_trace(*write, |trace| trace.is_refused = true);
         }
         let ids = self.session.ids();
         let (mut final_states, mut first_deliveries) = (vec![None; peer_count], Vec::new());
@@ -329,7 +361,7 @@ impl<R: MemberRpc> Runner<'_, R> {
     }
 
     /// Returns the peers that have the role of `--read-at` in the key's shard, or all peers without that flag.
-    fn eligible_readers(&self, snapshots: &ByPeer<Snapshot>, key: usize) -> Vec<usize> {
+    pub(super) fn eligible_readers(&self, snapshots: &ByPeer<Snapshot>, key: usize) -> Vec<usize> {
         let ids = self.session.ids();
         let shard = self.layout.map(|layout| layout.shard_of(&self.session.probe_key(key)));
         let has_role = |(peer, snapshot): &(&usize, &Snapshot)| {
@@ -432,6 +464,18 @@ impl<R: MemberRpc> Runner<'_, R> {
         offsets: &mut ByPeer<Offset>,
         control: &Control<'_>,
     ) -> Result<Phase, AttachError> {
+        self.run_phase_after(START_MARGIN, steps, value_bytes, offsets, control).await
+    }
+
+    /// Like `run_phase`, with this much time for the start command to reach the coordinator.
+    pub(super) async fn run_phase_after(
+        &self,
+        margin: Duration,
+        steps: &[(usize, Step)],
+        value_bytes: usize,
+        offsets: &mut ByPeer<Offset>,
+        control: &Control<'_>,
+    ) -> Result<Phase, AttachError> {
         let (session, seed) = (self.session, fastrand::u64(..));
         let spreading = self.spreading.map(|it| (it.strategy, it.eager));
         let prepare = |peer| {
@@ -450,7 +494,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         // enough for the command to reach the farthest peer.
         let longest_one_way =
             offsets.values().map(|offset| offset.error()).max().unwrap_or_default();
-        let start = session.coordinator_time() + START_MARGIN + 2 * longest_one_way;
+        let start = session.coordinator_time() + margin + 2 * longest_one_way;
         let (ids, has_outage) = (session.ids(), self.point.has_attached_outage());
         let command = |peer| match offsets[&peer].to_peer(start) {
             start if has_outage => {
@@ -481,6 +525,9 @@ impl<R: MemberRpc> Runner<'_, R> {
             Phase { started_at: Some(started_at), start, records, arrivals, ..Phase::default() };
         let mut commands = Vec::from_iter(has_outage.then_some(Command::Outage));
         commands.extend(has_reads.then_some(Command::Reads));
+        let has_failed_write = phase.records.values().any(|it| it.acked.len() < it.issued.len());
+        let asks_why = has_failed_write && session.wire_level >= LEVEL_31;
+        commands.extend(asks_why.then_some(Command::Refusals));
         for command in commands {
             let peers = session.live_peers();
             for (peer, outcome) in
@@ -489,6 +536,7 @@ impl<R: MemberRpc> Runner<'_, R> {
                 match outcome {
                     Outcome::Reads(reads) => phase.reads.extend([(peer, reads)]),
                     Outcome::Outage(records) => phase.outage.0.extend([(peer, records)]),
+                    Outcome::Refusals(writes) => phase.refused_writes.extend(writes),
                     _ => {}
                 }
             }
@@ -637,6 +685,7 @@ impl Phase {
             let before = offsets_before[peer];
             let after = offsets_after.get(peer).copied().unwrap_or(before);
             errors.push(before.error().max(after.error()));
+            self.clock_errors.insert(*peer, before.error_until(after));
             let convert = |time| before.to_coordinator(after, time).saturating_sub(self.start);
             let times = issued.iter_mut().map(|(_, at)| at);
             let times = times.chain(acked.iter_mut().chain(seen).map(|(_, _, at)| at));
@@ -655,7 +704,7 @@ impl Phase {
     }
 
     /// Returns when each write was acknowledged, by write number.
-    fn ack_times(&self) -> BTreeMap<usize, Duration> {
+    pub(super) fn ack_times(&self) -> BTreeMap<usize, Duration> {
         self.records.values().flat_map(|it| &it.acked).map(|(write, _, at)| (*write, *at)).collect()
     }
 

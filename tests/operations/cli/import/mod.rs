@@ -195,7 +195,8 @@ fn keys_that_cannot_be_copied_are_named_and_the_others_are_copied() {
     let (summary, said) = import(&format!("redis://{}", redis.address), &node, &[], 1);
     assert_eq!((&summary["copied"], &summary["failed"]), (&json!(1), &json!(8)), "{said}");
     assert_eq!(summary["failures"].as_array().unwrap().len(), 7);
-    let stream = crate::common::quoted("docs/clients.md", "# Results").replace("events", r"stream\x1b");
+    let stream =
+        crate::common::quoted("docs/clients.md", "# Results").replace("events", r"stream\x1b");
     for part in [
         stream.trim(),
         "\"huge\"",
