@@ -25,9 +25,7 @@ use crate::server::{MemberState, Node};
 /// The master name of Sentinel's sample configuration, accepted beside the cluster's name.
 const DEFAULT_MASTER_NAME: &str = "mymaster";
 
-const NO_QUORUM: &[u8] =
-    b"NOQUORUM no reachable node is ready: see `quorumor status`, and remove members that \
-    are lost for good with `quorumor retire`";
+const NO_QUORUM: &[u8] = b"NOQUORUM no reachable node is ready: see `quorumor status`";
 
 /// The addresses and readiness of the Redis listeners, as this node reports them to a client.
 pub(super) struct SentinelView {

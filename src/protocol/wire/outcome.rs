@@ -146,22 +146,17 @@ impl Failure {
 pub enum Refusal {
     /// Fewer than a majority of the voters can be reached. Nothing was changed.
     #[error(
-        "NOQUORUM fewer than a majority of the voters can be reached; nothing was changed, try again later. \
-         See `quorumor status`; if they are lost for good, run `quorumor recover --dry-run`"
+        "NOQUORUM fewer than a majority of the voters can be reached; nothing was changed. See `quorumor status`"
     )]
     NoQuorum,
     /// The request was forwarded or proposed, and its outcome is unknown.
     #[error(
-        "UNKNOWN the outcome is not known: the write may or may not have happened. In strong mode, a successful read \
-         at this node settles it, and shows whether to repeat it. At another node that holds only once a majority has \
-         served with this one down for 3 s, and then taken a write. A lock that the read finds may end early. \
-         Later commands of a pipeline still run"
+        "UNKNOWN the write may or may not have happened; read the key at this node before you repeat it"
     )]
     Unknown,
     /// A switch of the mode takes too long. Nothing was changed.
     #[error(
-        "SWITCHING the consistency mode is being switched; nothing was changed, try again later. \
-         If most voters are lost for good, run `quorumor recover --dry-run`"
+        "SWITCHING the consistency mode is being switched; nothing was changed, try again later"
     )]
     Switching,
     /// Too many requests are in flight, or the log has skipped the request, for example because its term had ended.
@@ -287,3 +282,18 @@ impl From<TaskResult> for Outcome {
 /// Pairs a reply with its request; chosen by the caller.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Token(pub u64);
+
+#[cfg(test)]
+mod tests {
+    use super::Refusal::*;
+
+    /// A refusal cannot know that a machine is lost for good, so it never advises a recovery.
+    #[test]
+    fn a_refusal_is_a_fact_and_at_most_one_action() {
+        for refusal in [NoQuorum, Unknown, Switching, Busy, TooLarge, OutOfMemory, NotBegun] {
+            let text = refusal.to_string();
+            assert!(text.len() <= 110 && text.split(". ").count() <= 2, "{text}");
+            assert!(text.matches("`quorumor ").count() <= 1 && !text.contains("recover"), "{text}");
+        }
+    }
+}
