@@ -8,6 +8,8 @@
 //! A dial waits for its turn to send its first packet. The socket drops its further packets while the budget is short,
 //! because a first packet to another address is more likely to find a peer. An *expected* address, one that was
 //! recently linked or announced, goes first and has a share of its own.
+//!
+//! A measurement's heartbeats to silent peers (`heartbeats.rs`) are held in the same way, and draw on the same budget.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -39,6 +41,10 @@ const DIAL_LIFETIME: Duration = Duration::from_secs(30);
 /// then try different parts of it first.
 const SHUFFLE_TIME: Duration = Duration::from_secs(1);
 
+/// Heartbeats that were not sent when they were due may be made up for within this time. Their sender wakes less often than
+/// a large buffer lets it send.
+const HEARTBEAT_SLACK: Duration = Duration::from_millis(50);
+
 /// A node's budget, which its dial tasks and its socket share.
 #[derive(Debug)]
 pub(super) struct DialBudget {
@@ -55,6 +61,8 @@ struct Ledger {
     waiting: BTreeSet<Ticket>,
     /// The dials that have had their turn and no answer.
     dials: HashMap<SocketAddr, Dial>,
+    /// When the next heartbeat to a silent peer may be sent.
+    heartbeat_due_at: Option<Instant>,
 }
 
 /// A dial's place in the queue.
@@ -118,6 +126,12 @@ impl DialBudget {
         self.ledger.lock().admits(canonical_address(address), Instant::now())
     }
 
+    /// Decides whether a heartbeat is sent to a silent peer at `address`.
+    pub(super) fn admits_heartbeat(&self, address: SocketAddr) -> bool {
+        let address = canonical_address(address);
+        address.ip().is_loopback() || self.ledger.lock().admits_heartbeat(address, Instant::now())
+    }
+
     /// Records that an Initial packet has come from `address`, so the kernel holds no packets for it.
     pub(super) fn on_answer(&self, address: SocketAddr) {
         if self.ledger.lock().refund(canonical_address(address)) {
@@ -134,6 +148,7 @@ impl Ledger {
             packets: VecDeque::new(),
             waiting: BTreeSet::new(),
             dials: HashMap::new(),
+            heartbeat_due_at: None,
         }
     }
 
@@ -169,6 +184,19 @@ impl Ledger {
             self.waiting.is_empty() && self.room(if is_unexpected { 2 } else { 4 }, now) > 0;
         self.packets.extend(is_admitted.then_some((now, address)));
         is_admitted
+    }
+
+    /// Heartbeats get at most half of the budget, and never the place of a waiting dial. They are spaced evenly, because
+    /// the gap between two is the error of an outage's end.
+    fn admits_heartbeat(&mut self, address: SocketAddr, now: Instant) -> bool {
+        let due_at = self.heartbeat_due_at.unwrap_or(now);
+        if now < due_at || !self.waiting.is_empty() || self.room(4, now) == 0 {
+            return false;
+        }
+        let gap = HELD_TIME.div_f64((self.packets_max / 2) as f64);
+        self.heartbeat_due_at = Some(now - (now - due_at).min(HEARTBEAT_SLACK) + gap);
+        self.packets.push_back((now, address));
+        true
     }
 
     /// Ends the dial of an address that has answered. Returns whether there was one.
@@ -240,6 +268,26 @@ mod tests {
             ledger.take_turn(ticket(99, true, start), now).is_ok()
         });
         assert!(gets_turn);
+    }
+
+    /// Each silent peer asks for a heartbeat at every step.
+    #[test]
+    fn heartbeats_are_spaced_evenly_and_leave_room_for_dials() {
+        for silent_count in [1, 4, 100] {
+            let (mut ledger, start) = (Ledger::new(BUFFER_BYTES), Instant::now());
+            let mut sent_at = start;
+            for now in (0..200).map(|step| start + step * STEP) {
+                for peer in 0..silent_count {
+                    if ledger.admits_heartbeat(ticket(peer, false, now).address, now) {
+                        sent_at = now;
+                    }
+                }
+                assert!(now - sent_at <= 2 * STEP, "{silent_count}");
+                assert!(ledger.packets.len() <= ledger.packets_max / 2 + 2, "{silent_count}");
+                let dial = ticket(u16::MAX, true, now);
+                assert!(ledger.take_turn(dial, now).is_ok() && ledger.refund(dial.address));
+            }
+        }
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! during a measurement each node sends *heartbeats* in the sideband, to the address at which each peer was last linked.
 //! Their key comes from a token that all nodes of the measurement know, and so outlasts the links. A heartbeat has no
 //! other effect, and does not make a link return sooner.
+//!
+//! The kernel holds packets to a machine that is gone. So the silent peers take turns, as often as `dial_budget.rs` allows.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,6 +17,10 @@ use crate::protocol::model::id::NodeId;
 
 /// A shorter time without packets may be a stall of Wi-Fi or of a busy machine.
 const SILENCE_MIN: Duration = Duration::from_millis(1_500);
+
+/// Further heartbeats to a peer that is not heard need the dial budget. That cannot wait for `SILENCE_MIN`, because a
+/// machine that loses its own cable forgets its neighbours at once.
+const UNANSWERED_MAX: usize = 5;
 
 /// The running measurement's keys, and when each peer's last heartbeat arrived.
 #[derive(Default)]
@@ -32,6 +38,9 @@ struct Peer {
     /// How many packets its link had received at the last beat.
     link_packets: u64,
     heard_at: Instant,
+    sent_at: Instant,
+    /// How many heartbeats it was sent since `heard_at`.
+    unanswered_count: usize,
     silences: Vec<Silence<Instant>>,
 }
 
@@ -70,13 +79,17 @@ impl Heartbeats {
         let packet = keys.seal(Packet { kind: Kind::Heartbeat, node: net.node_id(), body: &[] });
         let peers = BTreeMap::from_iter(net.inner.links.read().values().map(|link| {
             let addresses = link.sideband_addresses;
-            (link.peer, Peer { addresses, link_packets: 0, heard_at: now, silences: Vec::new() })
+            let (heard_at, sent_at) = (now, now);
+            let (link_packets, unanswered_count, silences) = Default::default();
+            let peer =
+                Peer { addresses, link_packets, heard_at, sent_at, unanswered_count, silences };
+            (link.peer, peer)
         }));
         *net.inner.heartbeats.0.lock() = Some((keys, peers.keys().map(|it| (*it, now)).collect()));
         Self { net: net.non_owning(), packet, peers }
     }
 
-    /// Sends each peer a heartbeat, and notes which peers were heard since the last call.
+    /// Notes which peers were heard since the last call, and sends the heartbeats.
     pub(crate) fn beat(&mut self) {
         let (Some(socket), now) = (self.net.inner.socket.upgrade(), Instant::now()) else { return };
         let arrivals = self.net.inner.heartbeats.0.lock().as_ref().map(|(_, it)| it.clone());
@@ -87,9 +100,17 @@ impl Heartbeats {
                 link_heard_at = (packets != peer.link_packets).then_some(now);
                 (peer.link_packets, peer.addresses) = (packets, link.sideband_addresses);
             }
-            socket.send_sideband(peer.addresses, &self.packet);
             let beat_at = arrivals.as_ref().and_then(|it| it.get(id)).copied();
             peer.observe(*id, beat_at, link_heard_at, now);
+        }
+        let mut peers = Vec::from_iter(self.peers.values_mut());
+        peers.sort_by_key(|peer| peer.sent_at);
+        for peer in peers {
+            let is_heard = peer.unanswered_count < UNANSWERED_MAX;
+            if is_heard || socket.dial_budget.admits_heartbeat(peer.addresses.remote) {
+                socket.send_sideband(peer.addresses, &self.packet);
+                (peer.sent_at, peer.unanswered_count) = (now, peer.unanswered_count + 1);
+            }
         }
     }
 
@@ -124,6 +145,8 @@ impl Peer {
             last.to = last.to.or(heard_at);
             last.linked_at = last.linked_at.or(link_heard_at);
         }
-        self.heard_at = heard_at.unwrap_or(self.heard_at);
+        if let Some(at) = heard_at {
+            (self.heard_at, self.unanswered_count) = (at, 0);
+        }
     }
 }
