@@ -344,6 +344,30 @@ test("the mode switches both ways, and strong mode reports a lost quorum", async
   await expect(await dashboard.inspect("kept")).toHaveText([/^dev1, dev2, dev3yes/]);
 });
 
+for (const flags of [[], ["--shards", "2", "--replicas", "3"]]) {
+  test(`a peer that is cut off in strong mode is in doubt, and misses the switch ${flags.join(" ")}`, async ({ page, quorumor, guard }) => {
+    const dev = await quorumor.start(["dev", "--consistency", "strong", ...flags]);
+    const dashboard = await Dashboard.open(page, dev.url, /^All \d (shards )?agree$/);
+    await dashboard.write("dev3", "kept", "yes");
+    guard.allowFailedRequest(/status of 503 /);
+    // The write follows the cut at once, before dev3 has noticed it.
+    await dashboard.panel("Write").getByLabel("Value").fill("perhaps");
+    await dashboard.act(dashboard.peer("dev3"), "Cut off");
+    await dashboard.button("Write").click();
+    const result = dashboard.panel("Write").getByRole("status");
+    await expect(result).toContainText("UNKNOWN");
+    expect.soft(await result.textContent()).toMatch(/^[^.]{1,110}\.?$/);
+    await expect.soft(dashboard.spread).toContainText("The write at dev3 may or may not have happened.");
+
+    await dashboard.button("Eventual").click();
+    await expect(dashboard.button("Eventual")).toHaveAttribute("aria-pressed", "true");
+    await expect(page.locator("#mode-detail")).toContainText("Still in strong mode: dev3.");
+    if (flags.length === 0) await expect(dashboard.alerts).toContainText(/No quorum at dev3[^]*heal the links\.Partition/);
+    await dashboard.button("Heal all links").click();
+    await expect(page.locator("#mode-detail")).toHaveText(/^Every (peer|replica) accepts writes and gossips them\.$/);
+  });
+}
+
 test("the page says when its node is gone, and reconnects after a restart", async ({ page, quorumor, guard }) => {
   guard.allowFailedRequest(/net::ERR_.*dashboard\/(events|timeline)/);
   const ada = await startNode(quorumor, "a", "ada");

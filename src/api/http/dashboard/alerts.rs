@@ -81,9 +81,12 @@ pub(super) fn collect(
 
     if let Some(member_names) = live_names_where(&|it| it.mode == Mode::Strong && !it.has_quorum) {
         let text = format!("No quorum at {member_names}: reads and writes there are refused.");
-        let remedy = format!(
-            "{start_remedy} and heal the links. If most voters are lost for good, run `quorumor recover`."
-        );
+        let last_resort = if live().any(|it| it.has_quorum) {
+            ""
+        } else {
+            " If most voters are lost for good, run `quorumor recover`."
+        };
+        let remedy = format!("{start_remedy} and heal the links.{last_resort}");
         add("no-quorum", text, remedy);
     }
     if let Some(member_names) =

@@ -23,7 +23,9 @@ use crate::protocol::model::stamp::Dot;
 use crate::server::admin::diagnosis;
 use crate::server::requests::listing::{self, Page};
 use crate::server::rpc::member::RecordsQuery;
-use crate::server::{Cluster, ConflictWrite, Exact, KeyCopy, Likeness, Node, Omitted, Version};
+use crate::server::{
+    Cluster, ConflictWrite, Exact, KeyCopy, Likeness, Node, Omitted, PeerError, Version,
+};
 use crate::task;
 
 /// How long the dashboard waits for a write to reach a member.
@@ -51,7 +53,30 @@ struct Spread {
     issued_at: Instant,
     /// How long after `issued_at` the write reached each member.
     arrival_delays: BTreeMap<NodeId, Duration>,
-    has_failed: bool,
+    untracked: Option<Untracked>,
+}
+
+/// Why a write has no arrival times.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Untracked {
+    /// Nothing was changed.
+    Refused,
+    /// It may or may not have happened.
+    Unknown,
+    /// It has happened, but the reply had no dot.
+    Applied,
+}
+
+impl Untracked {
+    fn of(error: &PeerError) -> Self {
+        match error {
+            PeerError::Unreachable => Self::Unknown,
+            // The text is a Redis error, whose first word is a stable code.
+            PeerError::Refused(text) if text.starts_with("UNKNOWN ") => Self::Unknown,
+            _ => Self::Refused,
+        }
+    }
 }
 
 /// A `Spread`, as the page receives it.
@@ -64,8 +89,7 @@ pub(super) struct SpreadView {
     holders: Vec<String>,
     elapsed_ms: f64,
     arrived_ms: BTreeMap<String, f64>,
-    /// Whether the write cannot be tracked: it was refused, or its outcome or its dot is unknown.
-    failed: bool,
+    untracked: Option<Untracked>,
 }
 
 impl SpreadTracker {
@@ -81,31 +105,31 @@ impl SpreadTracker {
                 .iter()
                 .map(|(id, delay)| (id.to_string(), millis(*delay)))
                 .collect(),
-            failed: spread.has_failed,
+            untracked: spread.untracked,
         })
     }
 
-    /// Starts tracking a write in place of the previous one, and returns its id. A write that failed has no `dot`.
+    /// Starts tracking a write in place of the previous one, and returns its id.
     fn begin(
         self: &Arc<Self>,
         cluster: &Cluster,
         from: NodeId,
         issued_at: Instant,
         key: &[u8],
-        dot: Option<Dot>,
+        dot: Result<Dot, Untracked>,
     ) -> u64 {
         let (shard, targets) = cluster.holders(key);
         let targets: Vec<_> = targets.iter().map(|peer| peer.id).collect();
         let id = {
             let mut current = self.0.lock();
             let id = current.as_ref().map_or(1, |previous| previous.id + 1);
-            let (targets, arrival_delays, has_failed) =
-                (targets.clone(), BTreeMap::new(), dot.is_none());
+            let (targets, arrival_delays, untracked) =
+                (targets.clone(), BTreeMap::new(), dot.err());
             *current =
-                Some(Spread { id, from, shard, targets, issued_at, arrival_delays, has_failed });
+                Some(Spread { id, from, shard, targets, issued_at, arrival_delays, untracked });
             id
         };
-        let Some(dot) = dot else { return id };
+        let Ok(dot) = dot else { return id };
         for peer in targets {
             task::spawn(Self::poll_arrival(
                 Arc::downgrade(self),
@@ -171,23 +195,24 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
     let begin_tracking =
         |issued_at, dot| dashboard.spreads.begin(cluster, peer, issued_at, key.as_bytes(), dot);
     // A failed write replaces the tracked one too, so that the page shows the failure.
-    let track_failure = |failure: Failure| {
-        begin_tracking(Instant::now(), None);
+    let track_failure = |why, failure: Failure| {
+        begin_tracking(Instant::now(), Err(why));
         failure
     };
     let executed = cluster.execute_timed(peer, &Operation::Text(set)).await;
-    let (outcome, receipt_to_reply) = executed.map_err(|error| track_failure(error.into()))?;
+    let (outcome, receipt_to_reply) =
+        executed.map_err(|error| track_failure(Untracked::of(&error), error.into()))?;
     // `Misread` is an error reply, as the text that Redis clients get.
     if let Answer::Misread(error) = &outcome.answer {
-        let reason = String::from_utf8_lossy(error);
-        return Err(track_failure(Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)));
+        let error = PeerError::Refused(String::from_utf8_lossy(error).into_owned());
+        return Err(track_failure(Untracked::of(&error), error.into()));
     }
     let Some((stamp, dot)) = outcome.written else {
         let reason = "the write was applied but cannot be followed";
-        return Err(track_failure(Failure::new(StatusCode::CONFLICT, reason)));
+        return Err(track_failure(Untracked::Applied, Failure::new(StatusCode::CONFLICT, reason)));
     };
     // The arrival times and the acknowledgement time are measured from when the member received the write.
-    let spread_id = begin_tracking(receipt_to_reply.start, Some(dot));
+    let spread_id = begin_tracking(receipt_to_reply.start, Ok(dot));
     let acknowledged_ms = millis(receipt_to_reply.end - receipt_to_reply.start);
     let body = json!({
         "spread": spread_id,

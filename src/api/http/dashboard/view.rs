@@ -87,6 +87,7 @@ struct PeerView {
     /// Whether this member lacks writes, and no other member holds a strict superset of its writes.
     concurrent: bool,
     voter: bool,
+    /// Strong if any of its replicas is in strong mode.
     mode: Mode,
 }
 
@@ -322,6 +323,9 @@ fn peer_views(
         dots < all_writes.dots()
             && !members.iter().filter_map(|it| it.last_snapshot.as_deref()).any(is_ahead)
     };
+    let mode_of = |Snapshot { mode, replicas, .. }: &Snapshot| {
+        if replicas.values().any(|it| it.mode == Mode::Strong) { Mode::Strong } else { *mode }
+    };
     let view =
         |ObservedMember { peer, last_snapshot: last, snapshot_age: age, .. }: &ObservedMember| {
             PeerView {
@@ -334,7 +338,7 @@ fn peer_views(
                 lag: last.as_ref().map(|it| all_writes.without(&it.vector).dots()),
                 concurrent: last.as_deref().is_some_and(is_concurrent),
                 voter: best_informed.voters.contains(&peer.id),
-                mode: last.as_deref().unwrap_or(best_informed).mode,
+                mode: mode_of(last.as_deref().unwrap_or(best_informed)),
             }
         };
     members.iter().map(view).collect()

@@ -11,6 +11,7 @@
  * @property {number | null} lag Writes that other peers hold and this one lacks.
  * @property {boolean} concurrent Whether it lacks writes, and no peer holds all of its own and more.
  * @property {boolean} voter
+ * @property {"eventual" | "strong"} mode Strong if any of its replicas is in strong mode.
  *
  * @typedef {object} Link
  * @property {string} a
@@ -55,7 +56,7 @@
  * @property {string[]} holders The peers that held the key when it was written.
  * @property {number} elapsed_ms
  * @property {Record<string, number>} arrived_ms
- * @property {boolean} failed Whether the write was refused, or its outcome is unknown.
+ * @property {"refused" | "unknown" | "applied" | null} untracked Why the write has no arrival times.
  *
  * @typedef {number | null} Percentile Null if it falls on a write that was refused or has not arrived.
  *

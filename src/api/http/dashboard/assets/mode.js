@@ -9,6 +9,9 @@ import { plural } from "./format.js";
 
 const MODES = ["eventual", "strong"];
 
+/** The alerts that name peers at which a write may not succeed. */
+const REFUSING_ALERTS = ["verdict", "writes-refused", "waiting"];
+
 export class ModePanel {
   #result = new ResultLine("mode");
   #offer = byId("mode-offer");
@@ -54,17 +57,29 @@ export class ModePanel {
 
 /** @param {View["mode"]} mode @param {Shards} shards */
 function shardDetail(mode, { list, target_mode }) {
-  if (mode === "eventual") return "Every replica accepts writes and gossips them.";
   if (mode === "strong") return "Each shard has its own primary. A write needs a majority of that shard's voters.";
   const settled = list.filter((shard) => shard.settled).length;
   return `Mixed: ${settled} of ${plural(list.length, "shard")} switched to ${target_mode} mode.`;
 }
 
+/** Claims only what the peers have reported. @param {View} view */
+function eventualDetail({ peers, shards, alerts }) {
+  const noun = shards ? "replica" : "peer";
+  const behind = peers.filter((peer) => peer.state === "up" && peer.mode === "strong");
+  if (behind.length > 0) {
+    const names = behind.flatMap(({ name }, at) => [at ? ", " : "", isolated(name)]);
+    return ["Still in strong mode: ", ...names, `. A ${noun} refuses writes until it hears of the switch.`];
+  }
+  const reachable = peers.every((peer) => peer.state === "up") ? "" : "reachable ";
+  const except = alerts.some(({ kind }) => REFUSING_ALERTS.includes(kind)) ? ", except as the alerts say" : "";
+  return [`Every ${reachable}${noun} accepts writes and gossips them${except}.`];
+}
+
 /** @param {View} view */
 function detail(view) {
+  if (view.mode === "eventual" && !view.switching) return eventualDetail(view);
   if (view.shards) return [shardDetail(view.mode, view.shards)];
   if (view.switching) return ["Switching…"];
-  if (view.mode === "eventual") return ["Every peer accepts writes and gossips them."];
   const voters = view.peers.filter((peer) => peer.voter).length;
   const peer = view.peers.find(({ id }) => id === view.primary);
   const state = peer && peer.state !== "up" ? ` (${peer.state})` : "";

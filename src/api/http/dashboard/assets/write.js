@@ -8,6 +8,12 @@ import { stampText } from "./inspect.js";
 
 /** @import { View } from "./feed.js" */
 
+const UNTRACKED = {
+  refused: " failed, so it has no arrival times.",
+  unknown: " may or may not have happened. Inspect the key to see which peers have it.",
+  applied: " has happened, but has no arrival times.",
+};
+
 export class WritePanel {
   #peer = byId("write-peer", HTMLSelectElement);
   #value = byId("write-value", HTMLInputElement);
@@ -43,10 +49,10 @@ export class WritePanel {
     if (isFirst) this.#peer.value = view.observer;
 
     const peers = view.peers.filter((peer) => !view.shards || spread?.holders.includes(peer.id));
-    const rows = this.#rows.sync(spread && !spread.failed ? peers.map((peer) => peer.id) : []);
+    const rows = this.#rows.sync(spread && !spread.untracked ? peers.map((peer) => peer.id) : []);
     if (!spread) return fill(byId("spread-summary"));
     const origin = isolated(nameOf(view, spread.from));
-    if (spread.failed) return fill(byId("spread-summary"), "The write at ", origin, " failed, so it has no arrival times.");
+    if (spread.untracked) return fill(byId("spread-summary"), "The write at ", origin, UNTRACKED[spread.untracked]);
     const times = peers.flatMap((peer) => spread.arrived_ms[peer.id] ?? []);
     const isComplete = times.length === peers.length;
     const longest = Math.max(...times, isComplete ? 0 : spread.elapsed_ms);
