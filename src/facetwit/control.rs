@@ -26,6 +26,17 @@ pub(super) async fn set_delay(cluster: &Cluster, delay: Duration) -> Result<(), 
     change_links(cluster, has_local_end, |fault| fault.latency = delay).await
 }
 
+/// Returns the one-way delay on the links of the nodes in this process, if it is the same on all.
+pub(super) async fn common_delay(cluster: &Cluster) -> Option<Duration> {
+    let (peers, links) = (cluster.peers(), cluster.links().await);
+    let pairs = cluster.nodes().iter().flat_map(|node| peers.iter().map(|it| (node.id(), it.id)));
+    let mut delays = pairs.filter(|(a, b)| a != b).map(|(a, b)| {
+        let link = links.iter().find(|link| (link.a, link.b) == (a.min(b), a.max(b)));
+        link.map_or(Duration::ZERO, |link| link.fault.latency)
+    });
+    delays.next().filter(|first| delays.all(|it| it == *first))
+}
+
 /// Changes the selected links concurrently, keeping the rest of their faults.
 pub(super) async fn change_links(
     cluster: &Cluster,
@@ -79,6 +90,12 @@ pub(super) async fn switch(
 /// Returns the mode, the primary and the log status, preferably from a local node that is running and not cut off.
 pub(super) fn status(cluster: &Cluster, links: &[Link]) -> Option<StrongStatus> {
     best_informed(cluster, links).or(cluster.nodes().first()).map(|node| node.status().strong)
+}
+
+/// Returns the mode of the node in this process that has heard of the latest switch.
+pub(super) fn newest_mode(cluster: &Cluster) -> Option<String> {
+    let states = cluster.nodes().iter().map(|node| node.status().strong);
+    states.max_by_key(|it| it.epoch).map(|it| it.mode)
 }
 
 /// Whether the cluster has other members, and the peer's links to all of them are cut.

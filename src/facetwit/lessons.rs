@@ -1,7 +1,7 @@
 //! The guided steps (scripted demonstrations) that need more than FaceTwit's own cluster. `layouts` starts a second,
 //! partitioned cluster, and `determinism` compares the real log with a non-deterministic model.
 //!
-//! `Script::conclude` takes the index of the choice that came true, and compares it with the class's prediction.
+//! `Script::conclude` takes the indexes of the choices that came true, and compares them with the class's prediction.
 
 use std::collections::BTreeSet;
 
@@ -115,7 +115,7 @@ async fn compare_layouts(
          peer stores everything, and all {count} do. Partitioning adds capacity; replication adds \
          fault tolerance. Large systems do both."
     );
-    script.conclude(prediction, Some(1), &conclusion);
+    script.conclude(prediction, &[1], &conclusion);
     Ok(())
 }
 
@@ -217,7 +217,7 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
     let conclusion = "In the model, one log gave different states: replicated operations must be \
                       deterministic. Quorumor rolls the dice once and stores the seed in the log \
                       entry, so its replicas agree.";
-    script.conclude(prediction, Some(1), conclusion);
+    script.conclude(prediction, &[1], conclusion);
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_std::channel::{self, Sender};
+use async_std::future::timeout;
 use async_std::task;
 use bytes::Bytes;
 use futures_lite::StreamExt;
@@ -23,6 +24,10 @@ use super::{App, control, script, steps, store, text};
 
 /// The pause between two reads of a replica, and between two overviews.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The pause between two queries for lost comments, and the longest wait for a peer that may just have been unplugged.
+const LOSSES_INTERVAL: Duration = Duration::from_secs(1);
+const LOSSES_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A stream ends before the listener would close its connection. The browser then opens the next.
 const STREAM_TIME_MAX: Duration = Duration::from_secs(110);
@@ -56,6 +61,7 @@ impl Viewer {
         }
         task::spawn(Arc::clone(&self).poll_links());
         task::spawn(Arc::clone(&self).poll_stamps());
+        task::spawn(Arc::clone(&self).poll_losses());
         let (started, mut polled_peers) = (Instant::now(), Vec::new());
         while started.elapsed() < STREAM_TIME_MAX && !self.app.cluster.peers().is_empty() {
             let overview = overview(&self.app, &self.links.lock());
@@ -93,15 +99,28 @@ impl Viewer {
     /// and the whole stamp as a `stamps` event.
     async fn poll_stamps(self: Arc<Self>) {
         while !self.events.is_closed() {
-            let stamps = store::comment_stamps(&self.app.cluster, &self.profile).await;
+            let held = store::held_comments(&self.app.cluster, &self.profile).await;
             // The counters are strings, because a hybrid clock's value does not fit a JavaScript number.
-            let counters =
-                stamps.iter().map(|(id, version)| (id, version.stamp.lamport.0.to_string()));
-            let texts = stamps.iter().map(|(id, version)| (id, version.to_string()));
+            let counters = held.iter().map(|(id, it)| (id, it.version.stamp.lamport.0.to_string()));
+            let texts = held.iter().map(|(id, it)| (id, it.version.to_string()));
             let (counters, texts) = (BTreeMap::from_iter(counters), BTreeMap::from_iter(texts));
             self.send("sequences", json!(counters)).await;
             self.send("stamps", json!(texts)).await;
             task::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Keeps sending the comments that have lost against the newest one.
+    async fn poll_losses(self: Arc<Self>) {
+        while !self.events.is_closed() {
+            let losses = store::lost_comments(&self.app.cluster, &self.profile);
+            if let Ok(Some((winner, lost))) = timeout(LOSSES_TIME_MAX, losses).await {
+                let lost = Vec::from_iter(lost.iter().map(|(comment, version)| {
+                    json!({ "author": comment.author, "text": comment.text, "stamp": version.to_string() })
+                }));
+                self.send("losses", json!({ "winner": winner, "lost": lost })).await;
+            }
+            task::sleep(LOSSES_INTERVAL).await;
         }
     }
 

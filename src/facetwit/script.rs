@@ -96,28 +96,33 @@ impl Script {
         Ok(())
     }
 
-    /// States the conclusion, and whether the prediction was right. `observed` is the index of the choice that came
-    /// true, if one did.
-    pub(super) fn conclude(&self, prediction: Prediction, observed: Option<usize>, text: &str) {
-        let feedback = match prediction.0.zip(observed) {
-            Some((predicted, observed)) if predicted == observed => "As you predicted. ",
+    /// States the conclusion, and whether the prediction was right. `came_true` has the index of each choice that
+    /// describes what happened.
+    pub(super) fn conclude(&self, prediction: Prediction, came_true: &[usize], text: &str) {
+        let feedback = match prediction.0 {
+            Some(predicted) if came_true.contains(&predicted) => "As you predicted. ",
             Some(_) => "Not as you predicted. ",
             None => "",
         };
         self.add_line(Line::Conclusion(format!("{feedback}{text}")));
     }
 
-    /// Shows a prompt and returns the index of the chosen answer. A step that is not paced gets `None` at once.
+    /// Shows a prompt and returns the index of the chosen answer. A step that is not paced gets `None` at once. Fails if
+    /// a viewer switches the mode meanwhile, because the step would then explain what has not happened.
     async fn prompt(&self, text: &str, choices: &[&str]) -> Result<Option<usize>, Error> {
         if !self.is_paced {
             return Ok(None);
         }
+        let mode = control::newest_mode(self.cluster());
         self.permit.lock().take();
         let choices = choices.iter().map(|it| (*it).to_owned()).collect();
         let reply = self.app.guide.show_prompt(self.run_id, text.to_owned(), choices).recv().await;
         let (choice, permit) =
             reply.map_err(|_| Error::Unavailable("The step was left.".into()))?;
         *self.permit.lock() = Some(permit);
+        if control::newest_mode(self.cluster()) != mode {
+            return Err(steps::unexpected("The mode was switched during this step."));
+        }
         Ok(choice)
     }
 
@@ -272,7 +277,8 @@ pub(super) fn error_sentence(error: &Error) -> String {
         // Keep the store's text up to the first semicolon. The rest is advice for operators.
         Error::Store(error) => {
             let why = error.to_string();
-            format!("{}.", why.split_once(';').map_or(why.as_str(), |(first, _)| first))
+            let fact = why.split_once(';').map_or(why.as_str(), |(first, _)| first);
+            format!("{}.", fact.trim_end_matches('.'))
         }
         other => other.to_string(),
     }

@@ -2,7 +2,7 @@
 //! only if its observations support it.
 //!
 //! A step asks the class with `predict`, and `announce`s each action before performing it. It ends with `conclude`,
-//! which takes the index of the choice that came true.
+//! which takes the indexes of the choices that came true.
 //!
 //! A *local* cluster runs all its peers in this process. On a LAN each peer is a laptop, and this process can neither
 //! stop the others nor read from them across a *cut*, a network partition.
@@ -133,7 +133,10 @@ async fn stale_read(script: &Script) -> Result<(), Error> {
     let written_at = Instant::now();
     let written = script.write_comment(&a, &text).await?;
     if script.read_matches(&b, &written).await? {
-        return Err(unexpected("The comment arrived before the read, so the read was not stale."));
+        let conclusion = "This time the comment arrived before the read. Run the step again, and \
+                          keep its delay, to see a stale read.";
+        script.conclude(prediction, &[0], conclusion);
+        return Ok(());
     }
     let check_arrived =
         || async { script.read_comment(&b).await.ok()?.filter(|comment| comment.text == text) };
@@ -147,7 +150,7 @@ async fn stale_read(script: &Script) -> Result<(), Error> {
         "That read was stale: {} replied to the writer before {} had the comment.",
         a.name, b.name
     );
-    script.conclude(prediction, Some(1), &conclusion);
+    script.conclude(prediction, &[1], &conclusion);
     Ok(())
 }
 
@@ -181,7 +184,7 @@ async fn write_across_cut(script: &Script) -> Result<(), Error> {
         "Both sides stayed available, and now they differ: Lamport {} against Lamport {}.",
         majority.stamp.lamport.0, minority.stamp.lamport.0
     );
-    script.conclude(prediction, Some(0), &conclusion);
+    script.conclude(prediction, &[0], &conclusion);
     Ok(())
 }
 
@@ -200,7 +203,7 @@ async fn heal_cut(script: &Script) -> Result<(), Error> {
     let prediction = script.predict("Which comment remains after healing?", &choices).await?;
     script.announce("Heal all links. Watch the gaps in the version vectors.".to_owned()).await?;
     // Collect the stamps before healing, while a replica still holds the comment that will lose.
-    let mut stamps = store::comment_stamps(cluster, &script.profile).await;
+    let mut held = store::held_comments(cluster, &script.profile).await;
     let started = Instant::now();
     script.remove_faults().await?;
     let check_agreement = || async {
@@ -215,28 +218,33 @@ async fn heal_cut(script: &Script) -> Result<(), Error> {
     let (shown, took) = (quote_comment(comment.as_ref()), format_elapsed(started));
     script.add_line(Observation(format!("After {took}, all {count} replicas show {shown}.")));
 
-    stamps.extend(store::comment_stamps(cluster, &script.profile).await);
-    let surviving_write = comment.and_then(|comment| stamps.remove(&comment.id));
-    let mut observed_choice = None;
-    let reason = match (surviving_write, stamps.into_values().max_by_key(|it| it.stamp)) {
-        // Odd epochs are strong. Comments from a strong epoch, or from two different epochs, did not compete.
-        (Some(winner), Some(loser))
-            if winner.stamp.epoch != loser.stamp.epoch || winner.stamp.epoch.0 % 2 == 1 =>
-        {
-            "The replica that was cut off received the writes that it had missed.".to_owned()
-        }
-        (Some(winner), Some(loser)) if winner.stamp.lamport == loser.stamp.lamport => {
-            format!("{winner} replaced {loser}: the writer's id broke the tie.")
-        }
-        (Some(winner), Some(loser)) => {
-            observed_choice = Some(1);
-            format!(
-                "{winner} replaced {loser}: the higher number wins, whichever was written later."
-            )
-        }
-        _ => "No competing comment was seen from here.".to_owned(),
+    held.extend(store::held_comments(cluster, &script.profile).await);
+    let winner = comment.and_then(|comment| held.remove(&comment.id));
+    let is_last = winner
+        .as_ref()
+        .is_some_and(|winner| held.values().all(|other| other.written_us <= winner.written_us));
+    let loser = held.into_values().map(|it| it.version).max_by_key(|it| it.stamp);
+    let converged = |reason: &str| format!("The replicas converged. {reason}");
+    let Some((winner, loser)) = winner.map(|it| it.version).zip(loser) else {
+        script.add_line(Conclusion(converged("No competing comment was seen from here.")));
+        return Ok(());
     };
-    script.conclude(prediction, observed_choice, &format!("The replicas converged. {reason}"));
+    // Odd epochs are strong. Comments from a strong epoch, or from two different epochs, did not compete.
+    if winner.stamp.epoch != loser.stamp.epoch || winner.stamp.epoch.0 % 2 == 1 {
+        let reason = "The replica that was cut off received the writes that it had missed.";
+        script.add_line(Conclusion(converged(reason)));
+        return Ok(());
+    }
+    let is_higher = winner.stamp.lamport > loser.stamp.lamport;
+    let rule = if is_higher { "the higher number wins" } else { "the writer's id broke the tie" };
+    let order = if is_last {
+        ". It was also written last, which plays no part"
+    } else {
+        ", although it was not written last"
+    };
+    let came_true = Vec::from_iter(is_last.then_some(0).into_iter().chain(is_higher.then_some(1)));
+    let reason = format!("{winner} replaced {loser}: {rule}{order}.");
+    script.conclude(prediction, &came_true, &converged(&reason));
     Ok(())
 }
 
@@ -299,7 +307,7 @@ async fn compare_strong_mode(script: &Script) -> Result<(), Error> {
     }
     script.conclude(
         prediction,
-        Some(1),
+        &[1],
         &format!(
             "No read was stale: {} refused until it had the newest comment. The price is time: a \
          comment took {} in strong mode and {} in eventual mode.",
@@ -322,9 +330,14 @@ async fn trace_log_entry(script: &Script) -> Result<(), Error> {
     script
         .announce(format!("Comment at {}. Follow proposal, vote and decision.", primary.name))
         .await?;
+    let delay = delay_for_counting(script).await?;
+    // Messages that were sent with an earlier delay must not hold up the comment.
+    if delay != SLOW_DELAY {
+        script.read_comment(&primary).await?;
+    }
     let written =
         script.write_comment(&primary, &format!("Log entry of run {}", script.run_id)).await?;
-    let round_trips = (written.latency.as_secs_f64() / (2.0 * SLOW_DELAY.as_secs_f64())).round();
+    let round_trips = (written.latency.as_secs_f64() / (2.0 * delay.as_secs_f64())).round();
     let nodes = script.cluster().nodes();
     let applied_slots = || nodes.iter().filter_map(|node| node.status().strong.applied);
     let slot = applied_slots().max().unwrap_or(0);
@@ -335,8 +348,21 @@ async fn trace_log_entry(script: &Script) -> Result<(), Error> {
          majority's votes commit it, and the decision lets the backups apply it. Replay it with ◀."
     );
     // The choices are for 0, 1, and 2 or more round trips, so the count is also the index.
-    script.conclude(prediction, Some((round_trips as usize).min(2)), &conclusion);
+    script.conclude(prediction, &[(round_trips as usize).min(2)], &conclusion);
     Ok(())
+}
+
+/// Returns the links' delay, which a viewer may have changed. Restores the step's own if time could not show the round
+/// trips.
+async fn delay_for_counting(script: &Script) -> Result<Duration, Error> {
+    let delay = control::common_delay(script.cluster()).await;
+    if let Some(delay) = delay.filter(|it| *it >= MODE_TIMING_DELAY) {
+        return Ok(delay);
+    }
+    let time = format_duration(SLOW_DELAY);
+    script.add_line(Action(format!("Delay the links by {time} again, to count round trips.")));
+    control::set_delay(script.cluster(), SLOW_DELAY).await?;
+    Ok(SLOW_DELAY)
 }
 
 /// Stops the primary, and shows that the other two replicas keep its comment and go on serving.
@@ -360,7 +386,7 @@ async fn lose_primary(script: &Script) -> Result<(), Error> {
         [&b, &c].into_iter().find(|peer| peer.id.to_string() == id)
     };
     let new_primary = script.wait_for("a new primary", successor).await?;
-    script.conclude(prediction, Some(1), &format!(
+    script.conclude(prediction, &[1], &format!(
         "The majority kept serving and lost no acknowledged comment. {} took over from {}. The empty \
          slots in the log are that handover.",
         new_primary.name,
@@ -405,7 +431,7 @@ async fn catch_up(script: &Script) -> Result<(), Error> {
     script.require_read(&backup, &last).await?;
     script.conclude(
         prediction,
-        Some(2),
+        &[2],
         &format!(
             "{} caught up on the {} log slots that it had missed, and serves the latest comment.",
             backup.name,
@@ -437,7 +463,7 @@ async fn alternate_failures(script: &Script) -> Result<(), Error> {
     }
     script.conclude(
         prediction,
-        Some(0),
+        &[0],
         &format!(
             "{} and {} were never up together, yet each read the other's comment: both majorities \
          include {}. With only f+1 = 2 replicas, nobody would have had it.",

@@ -11,6 +11,7 @@
 //! note. The name is the last part of the key, so no name can produce another profile's key.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER;
 use quorumor::Client;
@@ -37,10 +38,19 @@ pub(crate) struct Post {
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Comment {
-    /// A random id. It must be first in the JSON, because `comment_stamps` reads it from the start of the value.
+    /// A random id. It and the time must precede the author, because `held_comments` gets only the start of the value.
     pub(crate) id: u32,
+    /// When it was written, in microseconds of Unix time, or 0 if that is unknown. It plays no part in which comment wins.
+    #[serde(default)]
+    pub(crate) written_us: u64,
     pub(crate) author: String,
     pub(crate) text: String,
+}
+
+/// The stamp and the time of a comment that a replica holds.
+pub(crate) struct HeldComment {
+    pub(crate) version: Version,
+    pub(crate) written_us: u64,
 }
 
 /// A profile as one replica serves it.
@@ -75,7 +85,8 @@ pub(crate) async fn comment(
 ) -> Result<Stamp, Error> {
     text::check_name("name", author).map_err(Error::Invalid)?;
     text::check_message("comment", text).map_err(Error::Invalid)?;
-    let comment = Comment { id: fastrand::u32(..), author: author.into(), text: text.into() };
+    let (id, written_us) = (fastrand::u32(..), now_us());
+    let comment = Comment { id, written_us, author: author.into(), text: text.into() };
     set(cluster, replica, &profile_key("comment", profile)?, &to_json(&comment)).await
 }
 
@@ -139,19 +150,42 @@ pub(crate) async fn read_picture(
     Ok(serde_json::from_slice(line).ok().map(|post| (post, picture.to_vec())))
 }
 
-/// Returns the stamps of the comments that the replicas hold, by comment id. A read returns no stamp, so this inspects
+/// Returns the versions of the comments that the replicas hold, by comment id. A read returns no stamp, so this inspects
 /// the replicas. The comment may change between a caller's read and this inspection, so the caller matches the two by
 /// id.
-pub(crate) async fn comment_stamps(cluster: &Cluster, profile: &str) -> BTreeMap<u32, Version> {
+pub(crate) async fn held_comments(cluster: &Cluster, profile: &str) -> BTreeMap<u32, HeldComment> {
     let Ok(key) = profile_key("comment", profile) else { return BTreeMap::new() };
     let inspections = cluster.inspect(&key, None).await.into_iter();
-    let stamps = inspections.filter_map(|(_, inspection)| {
+    let comments = inspections.filter_map(|(_, inspection)| {
         let inspection = inspection.ok()?;
         // `preview` is the start of the value, and `winner` is the version that the replica holds.
-        let (id, _) = inspection.preview.strip_prefix(r#"{"id":"#)?.split_once(',')?;
-        Some((id.parse().ok()?, inspection.winner?))
+        let (head, _) = inspection.preview.split_once(r#","author":"#)?;
+        let Comment { id, written_us, .. } =
+            serde_json::from_str(&format!(r#"{head},"author":"","text":""}}"#)).ok()?;
+        Some((id, HeldComment { version: inspection.winner?, written_us }))
     });
-    stamps.collect()
+    comments.collect()
+}
+
+/// Returns the id of the newest comment, and each other replica's last comment that has lost a conflict since that was
+/// written.
+pub(crate) async fn lost_comments(
+    cluster: &Cluster,
+    profile: &str,
+) -> Option<(u32, Vec<(Comment, Version)>)> {
+    let held = held_comments(cluster, profile).await.into_iter();
+    let (id, newest) = held.max_by_key(|(_, it)| it.version.stamp)?;
+    let newest_age = Duration::from_micros(now_us().saturating_sub(newest.written_us));
+    let mut conflicts = cluster.conflicts_of(&profile_key("comment", profile).ok()?).await.list;
+    // A comment may have lost to an earlier one of the newest's writer, if that arrived first.
+    conflicts.retain(|it| it.winner.version.stamp == newest.version.stamp || it.age < newest_age);
+    conflicts.retain(|it| it.loser.version.writer != newest.version.writer);
+    conflicts.sort_by_key(|it| it.loser.version.stamp);
+    let by_writer = BTreeMap::from_iter(conflicts.into_iter().filter_map(|it| {
+        let comment = serde_json::from_slice(&it.loser.value?).ok()?;
+        Some((it.loser.version.writer.clone(), (comment, it.loser.version)))
+    }));
+    Some((id, by_writer.into_values().collect()))
 }
 
 /// Splits off the first line.
@@ -169,6 +203,10 @@ async fn set(cluster: &Cluster, replica: NodeId, key: &[u8], value: &[u8]) -> Re
 fn profile_key(kind: &str, profile: &str) -> Result<Vec<u8>, Error> {
     text::check_name("profile name", profile).map_err(Error::Invalid)?;
     Ok(format!("facetwit:{kind}:{profile}").into_bytes())
+}
+
+fn now_us() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_micros() as u64)
 }
 
 fn to_json(value: &impl Serialize) -> Vec<u8> {

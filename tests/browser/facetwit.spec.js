@@ -128,6 +128,52 @@ test("guided steps also run out of order", async ({ page, quorumor }) => {
   await expect(page.locator(".text")).toHaveText(Array(3).fill("No comment yet."));
 });
 
+test("a lesson is judged by what happened", async ({ page, quorumor }) => {
+  await openLocal(page, quorumor);
+  await step(page, "2. Across a cut");
+  await page.getByLabel("All panels").check();
+  await write(page, "comment", "A", "Now this one is last");
+  expect(await step(page, "3. Healing")).toMatch(/You predict: The one written last[^]*As you predicted.*also written last/);
+
+  const changing = (delay) => async (prompt) => {
+    if (!prompt.startsWith("Comment at")) return;
+    await Promise.all([page.waitForResponse("**/command"), page.getByLabel("Link delay").selectOption(delay)]);
+  };
+  expect(await step(page, "1. A stale read", changing("0"))).toMatch(/As you predicted. This time|That read was stale/);
+  for (const delay of ["400", "0"]) {
+    expect(await step(page, "5. The log", changing(delay))).toMatch(/Round trips until the reply: [12]\./);
+    await step(page, "Reset");
+  }
+
+  await press(page.locator("#steps"), "5. The log");
+  await press(page, "At once");
+  await expect(page.locator("#prompt-text")).toContainText("Comment at");
+  await Promise.all([page.waitForResponse("**/command"), press(page, "Eventual")]);
+  await press(page, "Next");
+  await expect(page.locator("#report .failure")).toContainText("The mode was switched");
+});
+
+test("a phone shows the comment that lost, and all 144 characters", async ({ page, quorumor }) => {
+  await page.setViewportSize({ width: 360, height: 740 });
+  await openLocal(page, quorumor);
+  const long = (word) => `${word} <b>`.padEnd(144, " and so on").replace(/ $/, ".");
+  await write(page, "post", "A", long("Note"));
+  await expect(page.locator(".note")).toHaveText(Array(3).fill(long("Note")));
+  await press(replica(page, "C"), "Cut off");
+  await expect(replica(page, "C")).toContainText("cut off");
+  for (const [at, text] of [["A", "First"], ["A", long("Winner")], ["C", long("Loser")]]) await write(page, "comment", at, text);
+  await press(replica(page, "C"), "Reconnect");
+  await expect(page.locator(".text")).toHaveText(Array(3).fill(long("Winner")));
+  const isClipped = (it) => it.scrollHeight > it.clientHeight + 1 || it.scrollWidth > it.clientWidth;
+  for (const part of await page.locator(".note, .text").all()) expect.soft(await part.evaluate(isClipped)).toBe(false);
+  const lost = page.getByRole("list", { name: "Comments that lost" });
+  await expect(lost).toHaveText(new RegExp(`^Lost to a concurrent comment: “${long("Loser")}” by Visitor \\(Lamport \\d+ at C\\)$`));
+  expect(await page.evaluate(() => document.documentElement.scrollWidth)).toBe(360);
+  await write(page, "comment", "B", "Later");
+  await expect(page.locator(".text")).toHaveText(Array(3).fill("Later"));
+  await expect(page.locator("#lost li")).toHaveCount(0);
+});
+
 test("markup stays text, and page and server count characters alike", async ({ page, quorumor, guard }) => {
   await openLocal(page, quorumor);
   const markup = `"><img src=x onerror=alert(1)>&`;

@@ -246,7 +246,10 @@ fn profiles_do_not_share_keys_and_a_comment_has_its_stamp() {
             let stamp = store::comment(&cluster, ids[0], name, name, name).await.unwrap();
             let comment = store::read(&cluster, ids[0], name).await.unwrap().comment.unwrap();
             assert_eq!(
-                store::comment_stamps(&cluster, name).await.get(&comment.id).map(|it| it.stamp),
+                store::held_comments(&cluster, name)
+                    .await
+                    .get(&comment.id)
+                    .map(|it| it.version.stamp),
                 Some(stamp)
             );
         }

@@ -40,6 +40,12 @@
  * @property {string} [refusal]
  */
 
+/**
+ * @typedef {object} Losses The comments that have lost a conflict since the newest one was written.
+ * @property {number} winner The newest comment's id.
+ * @property {{author: string, text: string, stamp: string}[]} lost
+ */
+
 /** @typedef {{node: string, name: string}} Absent A member that a switch to strong mode can leave out. */
 
 /** @typedef {Record<string, string | undefined>} Sequences Stamps as text, by comment id. */

@@ -7,7 +7,7 @@ import { renderGuide } from "./guide.js";
 import { Replica } from "./replica.js";
 import { describe, standing } from "./wording.js";
 
-/** @import { Absent, Overview, Read, Sequences } from "./api.js" */
+/** @import { Absent, Losses, Overview, Read, Sequences } from "./api.js" */
 /** @import { Progress } from "./wording.js" */
 
 const RENDER_INTERVAL_MS = 250;
@@ -27,6 +27,8 @@ const replicas = new Map();
 let sequences = {};
 /** The comment that appeared last at any replica. */
 let newest = { id: -1, seenAt: -Infinity };
+/** @type {Losses | null} */
+let losses = null;
 /** @type {Progress[]} */
 let progress = [];
 /** @type {EventSource | undefined} */
@@ -59,6 +61,7 @@ function subscribe() {
     if (id) newest = { id: Number(id), seenAt: performance.now() };
     sequences = latest;
   });
+  listen("losses", showLosses);
   listen("invalid", (/** @type {string} */ reason) => {
     open("demo");
     showProblem(reason);
@@ -118,8 +121,22 @@ function showOverview(overview) {
   if (room) setText(find("#room", HTMLElement), `Room ${room.number} · code ${room.code.slice(0, 4)} ${room.code.slice(4)}`);
 }
 
+/** @param {Losses} latest */
+function showLosses(latest) {
+  if (JSON.stringify(latest) === JSON.stringify(losses)) return;
+  losses = latest;
+  const isolated = (/** @type {string} */ textContent) => Object.assign(document.createElement("bdi"), { textContent });
+  const items = latest.lost.map(({ author, text, stamp }) => {
+    const item = document.createElement("li");
+    item.append("Lost to a concurrent comment: “", isolated(text), "” by ", isolated(author), " (", isolated(stamp), ")");
+    return item;
+  });
+  find("#lost", HTMLElement).replaceChildren(...items);
+}
+
 function render() {
   const all = [...replicas.values()];
+  find("#lost", HTMLElement).hidden = !all.some(({ read }) => read?.comment && read.comment.id === losses?.winner);
   if (strong) for (const replica of all) replica.forgetOvertaken(newest);
   const serving = all.filter((replica) => replica.state === "serving");
   const versions = [...new Set(serving.map((replica) => replica.content))];

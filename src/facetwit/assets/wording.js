@@ -17,7 +17,7 @@ export function standing(progress) {
  * @param {string} command
  */
 export function describe(command) {
-  const comment = command.match(/^SET facetwit:comment:.*?"text":"(.*)"\}$/)?.[1] ?? command.match(/^SET facetwit:comment:.*?(….*)"\}$/)?.[1];
+  const comment = command.match(/^SET facetwit:comment:.*?(?:"|(?=…))((?:\\.|[^"\\])*)"\}$/)?.[1];
   const note = command.match(/^SET facetwit:post:.*?\{"note":"((?:\\.|[^"…])*…?)/)?.[1];
   const text = (comment ?? note)?.replace(/\\(["\\])/g, "$1");
   return text === undefined ? command.replace(" facetwit:", " ") : `${comment === undefined ? "Post " : ""}“${text}”`;

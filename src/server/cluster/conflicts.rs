@@ -90,6 +90,12 @@ impl ConflictWrite {
 type CollectedRecords = BTreeMap<(Key, Dot), (Record, String, Duration)>;
 
 impl Cluster {
+    /// Lists the writes to `key` in database 0 that have recently lost to a concurrent write, with their values.
+    pub async fn conflicts_of(&self, key: &[u8]) -> Conflicts {
+        let key = Some(Key::from(&*Database::DEFAULT.stored_key(key)));
+        self.conflicts(&RecordsQuery { key, ..RecordsQuery::ALL }).await
+    }
+
     /// Returns the conflicts that the members have recorded. `query.records_max` also limits the list.
     pub(crate) async fn conflicts(&self, query: &RecordsQuery) -> Conflicts {
         let (collected, peers) = (Mutex::<CollectedRecords>::default(), self.peers());
