@@ -106,8 +106,9 @@ impl Options {
     fn config(&self) -> Result<CompareConfig, OptionsError> {
         let defaults = if self.quick { LOAD_QUICK } else { LOAD_DEFAULT };
         let replicas = self.replicas.or(self.shards.map(|_| Layout::REPLICAS_DEFAULT));
+        let profiles = if self.simulate { PROFILES_SIMULATED } else { PROFILES_DEFAULT };
         let mut config = CompareConfig {
-            links: self.profiles_with_sizes(&PROFILES_DEFAULT)?,
+            links: self.profiles_with_sizes(profiles)?,
             consistencies: self.consistency.clone(),
             methods: self.strategies.clone(),
             intervals: self.interval.clone(),
@@ -183,7 +184,10 @@ impl Options {
 }
 
 /// The default network profiles.
-const PROFILES_DEFAULT: [&str; 2] = ["loopback", "lan"];
+const PROFILES_DEFAULT: &[&str] = &["loopback", "lan"];
+
+/// Those of a simulation, in which nothing takes any time on `loopback`.
+const PROFILES_SIMULATED: &[&str] = &["lan"];
 
 /// The default load of a run.
 struct LoadDefaults {

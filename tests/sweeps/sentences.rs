@@ -385,7 +385,7 @@ fn lists_of_conditions_get_true_answers() {
 #[test]
 fn the_rows_choose_the_question() {
     for (flags, opening) in [
-        ("", "On lan with 5 nodes, eventual mode reached"),
+        ("", "With 5 nodes, eventual mode reached"),
         ("--strategies push,pull,push-pull --nodes 6", "as with push-pull"),
         ("--profiles lan,wan,wifi", "as high on wan as on lan"),
         ("--nodes 3,6", "with 3 nodes"),

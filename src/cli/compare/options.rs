@@ -50,7 +50,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub(super) strategies: Vec<GossipMethod>,
 
-    /// Network profiles: built-in names or .toml files [default: loopback,lan].
+    /// Network profiles: built-in names or .toml files [default: loopback,lan; with --simulate: lan].
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub(super) profiles: Option<Vec<String>>,
 

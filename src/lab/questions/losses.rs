@@ -38,6 +38,12 @@ pub(super) fn missing_records(timeline: &FaultTimeline) -> Option<String> {
     (!missing.is_empty()).then(|| format!("the counts lack the requests of {missing}."))
 }
 
+/// Returns " on wan" for a row on that network, if the `rows` have several. The answer may be about another one.
+fn network_of(row: &Row, rows: &[&Row]) -> String {
+    let name = Parameter::Profile.value(row).filter(|_| Parameter::Profile.values(rows).len() > 1);
+    name.map(|name| format!(" {}", Parameter::Profile.phrase(&name))).unwrap_or_default()
+}
+
 fn has_failed(rows: &[&Row]) -> bool {
     rows.iter().any(|row| row.verdict != Verdict::Ok)
 }
@@ -71,9 +77,10 @@ fn describe_worst_availability(rows: &[&Row]) -> Option<String> {
     let below_full = shares.filter(|(percent, _)| *percent < 100.0);
     let (_, row) = below_full.min_by(|(one, _), (other, _)| one.total_cmp(other))?;
     Some(format!(
-        "At worst, {} were served within 1 s ({}).",
+        "At worst, {} were served within 1 s ({}{}).",
         AVAILABILITY.formatted(row),
-        row.mode_name()
+        row.mode_name(),
+        network_of(row, rows)
     ))
 }
 
@@ -88,8 +95,9 @@ fn describe_conflicts(rows: &[&Row]) -> Option<String> {
     } else {
         format!("in {} mode", row.consistency)
     };
+    let network = network_of(row, rows);
     Some(format!(
-        "Conflicts discarded {qualifier}{} of the writes {scope}.",
+        "Conflicts discarded {qualifier}{} of the writes {scope}{network}.",
         CONFLICTS.formatted(row)
     ))
 }

@@ -133,6 +133,30 @@ fn a_legend_key_has_one_meaning_on_a_page() {
 }
 
 #[test]
+fn a_simulation_leaves_out_the_network_without_delay_and_draws_no_write_on_it() {
+    let report = compare("--simulate --quick --writes 20");
+    assert!(report["runs"].as_array().unwrap().iter().all(|run| run["profile"] == "lan"));
+    assert!(page(&[&report]).contains("gets the old value"));
+    let report = compare("--simulate --quick --writes 20 --profiles loopback");
+    assert_eq!(report["runs"][0]["stale_reads"]["stale"], 0);
+    assert!(!page(&[&report]).contains("gets the old value"));
+}
+
+#[test]
+fn a_remark_names_the_network_that_its_figure_is_from() {
+    let flags = "--simulate --quick --writes 100 --keys 20 --consistency eventual --profiles";
+    let remark = |profiles| {
+        let page = page(&[&compare(&format!("{flags} {profiles}"))]);
+        between(&page, "Conflicts discarded ", " of the writes")[0].to_owned()
+            + between(&page, " of the writes with rounds alone", ".")[0]
+    };
+    let [loopback, lan, both] = ["loopback", "lan", "loopback,lan"].map(remark);
+    let figure = |remark: &str| remark.trim_start_matches("up to ").replace('\u{a0}', " ");
+    let expected = [figure(&loopback) + " on loopback", figure(&lan) + " on lan"];
+    assert!(expected.contains(&figure(&both)), "{both}: {expected:?}");
+}
+
+#[test]
 fn only_a_strong_row_has_a_primary() {
     for (mode, has_primary) in [("eventual", false), ("strong", true)] {
         for more in ["", "--shards 2 --replicas 2 --down primary@1s+500ms", "--profiles lan,wifi"] {

@@ -24,7 +24,7 @@ const PAUSE_IN_MESSAGES: f64 = 2.5;
 pub(super) fn figure(rows: &[(&Row, String)]) -> Option<Figure> {
     let recorded = rows.iter().filter_map(|(row, label)| {
         let writes = &row.explanation()?.writes;
-        let writes = Vec::from_iter(writes.iter().filter(|write| write.is_consistent()));
+        let writes = Vec::from_iter(writes.iter().filter(|write| illustrates(write, row)));
         (!writes.is_empty()).then_some((row.runs[0].relies_on_rounds(), label, writes))
     });
     let mut recorded = Vec::from_iter(recorded);
@@ -83,6 +83,14 @@ pub(super) fn figure(rows: &[(&Row, String)]) -> Option<Figure> {
         shown.iter().any(|(.., it)| it.is_partial).then_some(" Some messages were not recorded."),
     );
     Some(Figure { title: "One write", caption, svg: Panel::side_by_side(panels.collect()) })
+}
+
+/// Whether a write can be drawn for its row. It must take time, unlike one on a simulated network without delay. Its read
+/// must not be stale if the row's table has no stale read.
+fn illustrates(write: &RecordedWrite, row: &Row) -> bool {
+    let has_stale_read = write.read.as_ref().is_some_and(|it| it.is_stale);
+    let contradicts_table = has_stale_read && row.stale_reads.is_some_and(|it| it.stale == 0);
+    write.is_consistent() && end_of(write) > 0.0 && !contradicts_table
 }
 
 /// Returns the peers to draw: the writer, the others in their order, and those that were read. In a large cluster, those on which a
