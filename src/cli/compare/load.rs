@@ -67,6 +67,9 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
         return Err(failure);
     }
     options.insert_question_name(&mut measured.command);
+    let attached_question = options.question().filter(|_| options.endpoint().is_some());
+    let hint = attached_question.and_then(|it| it.mode_hint(&options.consistency, &measured.runs));
+    measured.notes.extend(hint.map(|it| NoteKind::Warning.note(it)));
     if cfg!(debug_assertions) && !options.simulate {
         measured.notes.push(NoteKind::Warning.note(UNOPTIMISED));
     }

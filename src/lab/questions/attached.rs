@@ -1,11 +1,13 @@
 //! A `compare` report states its result in prose, as its *answer*. If it was measured on a running cluster
-//! (`--attach`), these remarks follow: which nodes dropped out, the longest pause, and which mode was not measured. A
-//! `Row` is the repeated runs of one configuration.
+//! (`--attach`), these remarks follow: which nodes dropped out, and the longest pause. A note says which mode was not
+//! measured. A `Row` is the repeated runs of one configuration.
 
 use std::collections::BTreeSet;
 
 use super::Question;
 use crate::lab::format::listed;
+use crate::lab::plan::config::ConsistencyChoice;
+use crate::lab::results::run::Run;
 use crate::lab::summary::criteria::{LONGEST_WAIT, Metric, TIME_TO_ALL, TIME_TO_ALL_MAX};
 use crate::lab::summary::row::Row;
 use crate::text::printable;
@@ -17,17 +19,18 @@ const PAUSE_FACTOR: f64 = 10.0;
 
 /// Returns the remarks. `question` is the one that the user named.
 pub(super) fn remarks(rows: &[&Row], question: Option<&Question>) -> impl Iterator<Item = String> {
-    let mut hinted_modes = question.iter().flat_map(|it| it.hinted_modes);
-    let missing_mode = hinted_modes.find(|mode| rows.iter().all(|it| it.consistency != **mode));
-    let mode_hint = missing_mode.map(|mode| {
-        format!(
-            "to measure {mode} mode too, add --consistency eventual,strong, which switches the cluster and back."
-        )
-    });
-    describe_pause(rows)
-        .filter(|_| !question.is_some_and(Question::has_outage))
-        .into_iter()
-        .chain(mode_hint)
+    describe_pause(rows).filter(|_| !question.is_some_and(Question::has_outage)).into_iter()
+}
+
+impl Question {
+    /// Says how to measure a running cluster in a mode that none of the `runs` had, unless the user has `asked` for it.
+    pub(crate) fn mode_hint(&self, asked: &[ConsistencyChoice], runs: &[Run]) -> Option<String> {
+        let known = || asked.iter().map(|it| it.mode).chain(runs.iter().map(|it| it.consistency));
+        let mode = self.hinted_modes.iter().find(|mode| known().all(|it| it != **mode))?;
+        Some(format!(
+            "To measure {mode} mode too, add --consistency eventual,strong, which switches the cluster and back."
+        ))
+    }
 }
 
 /// Says which nodes dropped out or that writes paused, and how long the slowest writes took. Returns `None` for an

@@ -78,7 +78,7 @@ pub(crate) struct Question {
     ends_metric: Option<(Metric, &'static str)>,
     /// Applies the defaults that depend on the network profiles. It is told whether the user gave `--deadline`.
     pub(crate) adjust: fn(&mut CompareConfig, bool),
-    /// The modes for which the answer says how to measure them too, if a running cluster was in the other one.
+    /// The modes for which a note says how to measure them too, if a running cluster was in the other one.
     hinted_modes: &'static [Consistency],
     /// Whether a node fails while it has clients, and the answer describes the pause. On a running cluster the user
     /// must make it fail. Otherwise the default `--strategies` add plain rounds as a *contrast*, whose rows are exempt

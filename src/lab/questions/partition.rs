@@ -79,6 +79,9 @@ fn timeline(row: &Row) -> Option<&FaultTimeline> {
 /// converged.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let modes = Vec::from_iter(first_row_per_mode(rows).into_iter().flatten());
+    if modes.iter().any(|row| row.runs[0].cut_names() != modes[0].runs[0].cut_names()) {
+        return Some(describe_different_cuts(&modes));
+    }
     let mut lengths =
         Vec::from_iter(modes.iter().filter_map(|row| {
             timeline(row)?.outage().map(|(from, to)| format!("{:.1}", to - from))
@@ -111,6 +114,18 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
         sentences.insert(2, missing);
     }
     Some(sentences)
+}
+
+/// Describes each mode by itself, because the user has unplugged other machines for the second.
+fn describe_different_cuts(modes: &[&Row]) -> Vec<String> {
+    let each = modes.iter().map(|row| {
+        let writers = describe_writers(row).map(|it| format!("clients could write at {it}; "));
+        let (names, costs) = (row.runs[0].cut_names(), describe_costs(row));
+        format!("with {names} away, {}{costs}.", writers.unwrap_or_default())
+    });
+    let missing = modes.iter().find_map(|row| losses::missing_records(timeline(row)?));
+    let warning = "the cuts differed, so these are two experiments, and do not compare the modes.";
+    [warning.to_owned()].into_iter().chain(each).chain(missing).collect()
 }
 
 fn describe_writers(row: &Row) -> Option<String> {

@@ -7,10 +7,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::record::{History, Trace};
-use super::run::Dropout;
+use super::run::{Dropout, Run};
 use super::staleness::StaleReads;
 use super::statistics::{Samples, milliseconds, rounded};
+use crate::lab::format::listed;
 use crate::protocol::profile::Profile;
+use crate::text::printable;
 
 /// Of the writes at one machine that met the same fate, one is kept in each of this many parts of the run.
 const TIME_BUCKETS: f64 = 60.0;
@@ -204,6 +206,15 @@ impl FaultTimeline {
         let linked = self.machines.iter().flat_map(|it| &it.linked).copied().reduce(f64::max);
         let ms = |at: f64| rounded(1e3 * (at.min(converged) - returned).max(0.0));
         Some((ms(converged), linked.map(ms)))
+    }
+}
+
+impl Run {
+    /// Lists the machines that were away while a running cluster was cut. It is empty for any other run.
+    pub(in crate::lab) fn cut_names(&self) -> String {
+        let machines = self.fault_timeline.iter().flat_map(|it| &it.machines);
+        let is_cut = self.is_attached() && self.fault_timeline.iter().any(FaultTimeline::has_cut);
+        listed(machines.filter(|it| is_cut && it.was_away()).map(|it| printable(&it.name)), "and")
     }
 }
 

@@ -16,6 +16,7 @@ mod capacity;
 mod clock;
 mod disks;
 mod explain;
+mod guide;
 mod history;
 mod outage;
 mod run;
@@ -113,7 +114,7 @@ pub(crate) enum AttachError {
     #[error("interrupted")]
     Interrupted,
     #[error(
-        "the cluster is not restored yet, and its nodes keep trying: start the members that \
+        "the cluster is not restored yet, and its nodes keep trying: start or reconnect the members that \
          `quorumor members` shows as down, then check `quorumor mode`"
     )]
     NotRestored,
@@ -161,19 +162,12 @@ impl Attached<'_> {
         let result = future::or(fail_on_stop(stop), future::or(runs, session.keep_alive())).await;
         measurements.notes.extend(session.dropout_notes());
         let close_result = session.close().await;
-        // `config.methods` are the values of `--strategies`.
-        let changes_settings = self.switches_mode(&cluster)
-            || !self.config.methods.is_empty()
-            || self.config.varies_gossip();
         match &close_result {
-            Ok(()) if changes_settings => {
-                if matches!(result, Ok(()) | Err(AttachError::Interrupted)) {
-                    let mode = cluster.mode;
-                    self.notify(&format!("Restored {mode} mode and each node's strategy."));
-                }
+            Ok(silent) if matches!(result, Ok(()) | Err(AttachError::Interrupted)) => {
+                self.report_restoring(&session, &cluster, silent);
             }
             // The caller reports `NotRestored`. After any other error, the nodes may not have got the request to close.
-            Ok(()) | Err(AttachError::NotRestored) => {}
+            Ok(_) | Err(AttachError::NotRestored) => {}
             Err(_) => {
                 let outage = if self.config.cuts_network || self.config.failing_node_has_clients {
                     " Those that have lost this member wait until the run's planned end."
@@ -189,9 +183,32 @@ impl Attached<'_> {
         // If both failed, the unrestored cluster is the error to return, and the other error becomes a note.
         if let (Err(error), Err(AttachError::NotRestored)) = (&result, &close_result) {
             self.announce(Failure.note(format!("Stopped early: {error}.")), measurements);
-            return close_result;
+            return Err(AttachError::NotRestored);
         }
-        result.and(close_result)
+        result.and(close_result.map(drop))
+    }
+
+    /// Says whether the settings that the comparison has changed are back. The `silent` peers did not hear of its end.
+    fn report_restoring<R: MemberRpc>(
+        &self,
+        session: &Session<'_, R>,
+        cluster: &Description,
+        silent: &[usize],
+    ) {
+        // `config.methods` are the values of `--strategies`.
+        let changes_settings = self.switches_mode(cluster)
+            || !self.config.methods.is_empty()
+            || self.config.varies_gossip();
+        let (mode, names) = (cluster.mode, session.names());
+        let silent = listed(silent.iter().map(|peer| names[*peer].clone()), "and");
+        if changes_settings && silent.is_empty() {
+            self.notify(&format!("Restored {mode} mode and each node's strategy."));
+        } else if changes_settings {
+            self.notify(&format!(
+                "Not restored yet: {silent}. Once reconnected or started, each joins the others in {mode} mode, \
+                 with its own strategy."
+            ));
+        }
     }
 
     /// Finds the peers, and checks that the comparison can run on them, without changing anything. Returns the session,
@@ -390,7 +407,17 @@ impl Attached<'_> {
             for run in 0..self.config.runs {
                 (self.on_update)(Update::Run { point, total });
                 let turn = measurements.runs.len();
-                let run = self.run_once(&runner, (run, turn), (mode, epoch), makes_cut).await?;
+                let first_cut = measurements.runs.first().map(Run::cut_names).unwrap_or_default();
+                let run = self
+                    .run_once(&runner, (run, turn), (mode, epoch), makes_cut, &first_cut)
+                    .await?;
+                if !first_cut.is_empty() && run.cut_names() != first_cut {
+                    let text = format!(
+                        "The runs are different experiments: the first had {first_cut} away, and a later one {}.",
+                        run.cut_names()
+                    );
+                    self.announce(Background.note(text), measurements);
+                }
                 let machines = run.fault_timeline.iter().flat_map(|it| &it.machines);
                 let missing = machines.filter(|it| it.lacks_records).map(|it| it.name.clone());
                 let missing = listed(missing, "and");
@@ -444,6 +471,7 @@ impl Attached<'_> {
         (run, turn): (usize, usize),
         mode_and_epoch: (Mode, u32),
         makes_cut: bool,
+        first_cut: &str,
     ) -> Result<Run, AttachError> {
         let Runner { session, point, .. } = *runner;
         let disks_before = Disks::read(session).await?;
@@ -457,7 +485,7 @@ impl Attached<'_> {
                 names if makes_cut => {
                     format!("Cutting off {names} for {:?}.", CUT_PERIOD.end - CUT_PERIOD.start)
                 }
-                _ => monitor.instructions(point, self.is_local),
+                _ => monitor.instructions(point, self.is_local, first_cut),
             };
         let instruct = || notify(&instructions);
         let control = Control {
@@ -466,7 +494,7 @@ impl Attached<'_> {
             ..Control::default()
         };
         let measured = Box::pin(runner.run(run, monitor.first_primary(), &control));
-        let watch = monitor.run(expects_failure, &notify, &control);
+        let watch = monitor.run(point, &notify, &control);
         let (mut run, load) = future::or(measured, watch).await?;
         run.dropouts = monitor.dropouts();
         if point.has_fault_timeline(run.run) {

@@ -11,8 +11,10 @@ use serde_json::{Value, json};
 
 use super::World;
 use super::attach::{NAMES, assert_restored, cluster, compare, ended, kill, number, plain};
+use super::dead::unsent_bytes;
 use super::measured::one_line;
-use crate::common::{eventually, finish, succeed};
+use crate::common::lan::ip;
+use crate::common::{PROGRAM, eventually, finish, succeed};
 
 const BOTH_MODES: &str = "--consistency eventual,strong";
 
@@ -126,17 +128,44 @@ fn a_pulled_cable_shows_what_each_mode_costs() {
     ] {
         assert!(said.contains(words), "{words}");
     }
-    assert!(!said.contains("No partition was met"));
+    assert!(!said.contains("No partition was met") && !said.contains("experiments"));
+    assert!(said.contains("Now unplug dan and eve again, as in the first run"));
     assert_restored(&world, &NAMES, "eventual");
+}
+
+/// Starts a node with Linux's usual socket buffers.
+fn with_usual_buffers(world: &mut World, name: &str) {
+    let (preload, secret) = (world.preload("buffers"), world.secret("secret"));
+    world.launch(name, &["env", &preload, PROGRAM], &["--secret-file", &secret]);
 }
 
 /// The cut outlasts a lease, and the time for which the nodes then wait before they clean up.
 #[test]
 fn the_command_s_own_machine_may_be_cut_off_for_long() {
-    let mut world = cluster(3, plain);
+    let mut world = cluster(3, with_usual_buffers);
     start(&mut world, "partition --consistency strong --rate 20 --writes 2000");
-    let time = pull(&world, 1, &["ada"], 25);
-    let (_, runs) = result(&mut world, 0);
+    let (time, peak_bytes) = std::thread::scope(|scope| {
+        let peak_bytes = scope.spawn(|| {
+            await_words(&world, "Now unplug", 1);
+            sleep(Duration::from_secs(4));
+            // Otherwise the kernel would forget its neighbours only after up to a minute.
+            ip(&world.namespace("ada"), "neigh flush all");
+            let samples = (0..30).map(|_| sleep(Duration::from_millis(250)));
+            samples.map(|()| unsent_bytes(&world, "ada")).max().unwrap()
+        });
+        (pull(&world, 1, &["ada"], 25), peak_bytes.join().unwrap())
+    });
+    // Heartbeats and dials get two fifths of the buffer. The lower bound shows that they did wait for ARP.
+    assert!((10_000..170_000).contains(&peak_bytes), "{peak_bytes} bytes");
+    let (said, runs) = result(&mut world, 0);
+    let steps = [
+        "ada is cut off from all others.",
+        "Now plug ada in again.",
+        "Still waiting: plug ada in again within",
+        "ada is back, and has caught up.",
+    ];
+    let places = steps.map(|words| said.find(words));
+    assert!(places[0].is_some() && places.is_sorted() && !said.contains("has dropped out"));
     assert_cut(&runs[0], &["ada"], time);
     assert!(runs[0]["cut_writers"] == json!([2, 3]) && count(&runs[0], "refused") > 50.0);
     let terms = machines(&runs[0])[1..].iter().flat_map(|it| it["primary"].as_array().unwrap());
@@ -145,7 +174,7 @@ fn the_command_s_own_machine_may_be_cut_off_for_long() {
 }
 
 #[test]
-fn a_cable_is_pulled_in_a_cluster_with_shards() {
+fn different_cables_are_pulled_in_a_cluster_with_shards() {
     let mut world = World::new(&["lan"]);
     for (number, name) in (1..).zip(&NAMES[..5]) {
         world.machine(name, &[("lan", &format!("10.77.0.{number}/24"))]);
@@ -154,11 +183,36 @@ fn a_cable_is_pulled_in_a_cluster_with_shards() {
     world.meet(&NAMES[..5]);
     succeed(world.quorumor("ada").args(["shards", "--wait=50s"]));
     start(&mut world, &format!("partition {BOTH_MODES}"));
-    let times = [1, 2].map(|round| pull(&world, round, &["bob"], 3));
+    let times = [(1, "bob"), (2, "cyd")].map(|(round, name)| pull(&world, round, &[name], 3));
     let (said, runs) = result(&mut world, 0);
     assert_cut(&runs[0], &["bob"], times[0]);
-    assert_cut(&runs[1], &["bob"], times[1]);
+    assert_cut(&runs[1], &["cyd"], times[1]);
+    for words in ["The cuts differed", "With bob away, clients", "With cyd away, clients"] {
+        assert!(said.contains(words), "{words}");
+    }
     assert!(runs[1]["stale_reads"]["stale"] == 0 && !said.contains("voters"));
+}
+
+/// The user pulls their own cable in the first run, and another in the second, which they interrupt.
+#[test]
+fn an_interrupted_comparison_says_which_machine_is_not_restored() {
+    let mut world = cluster(3, plain);
+    start(&mut world, &format!("partition {BOTH_MODES} --rate 20"));
+    pull(&world, 1, &["ada"], 3);
+    let plugged_at = Instant::now();
+    await_words(&world, " is back", 1);
+    let delay = plugged_at.elapsed();
+    await_words(&world, "Now unplug", 2);
+    world.lan.plug("cyd", None);
+    await_words(&world, "Now plug cyd in again", 1);
+    assert_eq!(world.signal("compare", "-INT").code(), Some(1));
+    let said = one_line(&world.said("compare"));
+    assert!(delay < Duration::from_secs(7), "{delay:?}: {said}");
+    assert_eq!(world.status("cyd")["consistency"], "strong");
+    assert!(said.contains("Not restored yet: cyd.") && !said.contains("Restored"), "{said}");
+    assert!(!said.contains("add --consistency"), "{said}");
+    world.lan.plug("cyd", Some("lan"));
+    assert_restored(&world, &NAMES[..3], "eventual");
 }
 
 fn faults(world: &World) -> String {

@@ -22,7 +22,7 @@ fn start(world: &mut World, name: &str, preload: &str) {
 }
 
 /// Returns the bytes that wait in a node's socket.
-fn unsent_bytes(world: &World, name: &str) -> usize {
+pub(super) fn unsent_bytes(world: &World, name: &str) -> usize {
     let table = succeed(world.on(name, "cat".as_ref()).args(["/proc/net/udp", "/proc/net/udp6"]));
     let row = table.lines().find(|line| line.contains(":1CE8 ")).expect("a socket on port 7400");
     let queues =

@@ -218,7 +218,8 @@ fn a_node_that_missed_the_end_of_a_comparison_leaves_a_later_switch_alone() {
     let comparison = std::thread::spawn(move || finish(quorumor().args(words.split(' '))));
     eventually("the switch", || (fleet.nodes[2].status()["consistency"] == "strong").then_some(()));
     fleet.nodes[2].kill();
-    assert!(comparison.join().unwrap().stderr.contains("Restored eventual mode"));
+    let said = comparison.join().unwrap().stderr;
+    assert!(said.contains("Not restored yet: n2.") && !said.contains("Restored"), "{said}");
     await_links(&fleet.nodes[..2]);
     succeed(quorumor().args(["mode", "strong", "--without", "n2", "--http", &http]));
     fleet.nodes[2].start_again(&[]);

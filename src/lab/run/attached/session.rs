@@ -295,8 +295,8 @@ impl<'a, R: MemberRpc> Session<'a, R> {
         }
     }
 
-    /// Ends the session, and waits until the responding peers have undone its changes.
-    pub(super) async fn close(&self) -> Result<(), AttachError> {
+    /// Ends the session, and waits until the responding peers have undone its changes. Returns the others.
+    pub(super) async fn close(&self) -> Result<Vec<usize>, AttachError> {
         let deadline = Instant::now() + SETTLING_TIME_MAX;
         let all: Vec<_> = (0..self.peers.len()).collect();
         while Instant::now() < deadline {
@@ -308,7 +308,7 @@ impl<'a, R: MemberRpc> Session<'a, R> {
                 None => *peer == COORDINATOR,
             };
             if !answers.iter().any(is_unfinished) {
-                return Ok(());
+                return Ok(all.into_iter().filter(|peer| answers[peer].is_none()).collect());
             }
             Timer::after(POLL_INTERVAL).await;
         }

@@ -4,10 +4,13 @@
 //! as the coordinator has no link to it or does not hear it, even if the `Session` has not noticed yet. It has caught up when it holds
 //! every write that the other peers held at its return.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use async_io::Timer;
+use futures_lite::future;
 
+use super::guide::{Duty, Guide, Missing};
 use super::outage::{CUT_PERIOD, OUTAGE_MAX};
 use super::run::Load;
 use super::session::{ByPeer, COORDINATOR, POLL_INTERVAL, Session};
@@ -36,6 +39,10 @@ const AFTERMATH: Duration = Duration::from_secs(2);
 /// A returned peer's targets are taken again after this time. A fold can drop origins that they name, and the peer could
 /// then never reach them.
 const TARGETS_AGE_MAX: Duration = Duration::from_secs(3);
+
+/// How much longer than at the start the peers may take to send their states. A request on a link that is about to end
+/// gets no answer, and waiting for its timeout would hide a machine's return for 10 s.
+const PATIENCE_MIN: Duration = Duration::from_millis(500);
 
 /// How the monitor steers a run's load.
 #[derive(Default)]
@@ -69,6 +76,8 @@ pub(super) struct DropoutMonitor<'a, R> {
     absences: ByPeer<Absence>,
     /// Each change of the primary, as the coordinator sees it. With shards, that is the primary of its first shard.
     primary_changes: Vec<(Instant, Option<usize>)>,
+    /// How long a poll waits for the peers' states. It grows whenever that is too short.
+    patience: Duration,
 }
 
 /// One period in which a peer had no link to the coordinator, and its recovery.
@@ -77,7 +86,7 @@ struct Absence {
     last_unlinked_at: Instant,
     /// The time of the first such poll.
     first_unlinked_at: Instant,
-    /// The other peers' states, which it must catch up with, and when they were taken. `None` until it returns.
+    /// The peers' states, which it must catch up with, and when they were taken. `None` until it returns.
     catch_up_targets: Option<(Vec<Snapshot>, Instant)>,
     /// The time from `last_unlinked_at` until the peer had caught up. `None` until then.
     catch_up_time: Option<Duration>,
@@ -93,6 +102,10 @@ impl Control<'_> {
 }
 
 impl Absence {
+    fn needs_targets(&self) -> bool {
+        self.catch_up_targets.as_ref().is_none_or(|(_, at)| at.elapsed() >= TARGETS_AGE_MAX)
+    }
+
     fn caught_up_at(&self) -> Option<Instant> {
         Some(self.last_unlinked_at + self.catch_up_time?)
     }
@@ -100,7 +113,7 @@ impl Absence {
 
 impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
     pub(super) async fn new(session: &'a Session<'a, R>) -> Result<Self, AttachError> {
-        let (peers, ids) = (session.live_peers(), session.ids());
+        let (peers, ids, asked_at) = (session.live_peers(), session.ids(), Instant::now());
         let snapshots = session.snapshots(&peers).await?;
         let primaries = snapshots
             .iter()
@@ -114,16 +127,16 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
             primaries,
             absences: ByPeer::new(),
             primary_changes: Vec::new(),
+            patience: PATIENCE_MIN + asked_at.elapsed(),
         })
     }
 
-    /// Returns the instructions for the user to cause an outage. The coordinator must stay reachable for this process, and
-    /// so may be unplugged only if it `is_local`.
-    pub(super) fn instructions(&self, point: &Point, is_local: bool) -> String {
+    /// Returns the instructions for the user to cause an outage; see `Duty::request`.
+    pub(super) fn instructions(&self, point: &Point, is_local: bool, first_cut: &str) -> String {
         let names = self.session.names();
         let coordinator = &names[COORDINATOR];
         let primary_hint = match self.primaries[..] {
-            [] => "Eventual mode has no primary, so any will do.".to_owned(),
+            [] => "Eventual mode has no primary.".to_owned(),
             [COORDINATOR] if !is_local => {
                 format!("The primary is {coordinator}: to see it fail, attach to another member.")
             }
@@ -133,23 +146,10 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 names[last]
             ),
         };
-        let action = match (point.cuts_network, is_local) {
-            (true, true) => {
-                "unplug one or more machines, and plug them in again 3 to 60 s later".to_owned()
-            }
-            (true, false) => format!(
-                "unplug one or more machines other than {coordinator} and this one, and plug them in again 3 to 60 s later"
-            ),
-            (false, true) => format!(
-                "unplug one machine, or stop one other than {coordinator}, and bring it back 5 s later"
-            ),
-            (false, false) => format!(
-                "unplug or stop one machine other than {coordinator}, and bring it back 5 s later"
-            ),
-        };
+        let request = duty_in(point).request(coordinator, is_local, first_cut);
         let seconds = point.issuing().as_secs();
         format!(
-            "Now {action}. {primary_hint} The writes go on for {seconds} s, or until all have caught up."
+            "{request} {primary_hint} The writes go on for {seconds} s, or until all have caught up."
         )
     }
 
@@ -170,6 +170,53 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
         Ok(records.silences.iter().filter(|it| it.to.is_none()).map(|it| it.peer).collect())
     }
 
+    /// Returns the states of those `peers` that answer, or `None` if one of them keeps the poll waiting.
+    async fn states(&mut self, peers: &[usize]) -> Result<Option<ByPeer<Snapshot>>, AttachError> {
+        let answered = async { self.session.snapshots_under(&self.ids, peers).await.map(Some) };
+        let timed_out = async {
+            Timer::after(self.patience).await;
+            Ok(None)
+        };
+        let states = future::or(answered, timed_out).await?;
+        if states.is_none() {
+            self.patience += PATIENCE_MIN;
+        }
+        Ok(states)
+    }
+
+    /// Checks whether the `linked` peers that were absent have caught up. It takes one round of requests however many they
+    /// are, since all peers return together if the coordinator was cut off.
+    async fn check_catch_up(&mut self, linked: &[usize]) -> Result<(), AttachError> {
+        let (mut returned, mut needs_targets) = (Vec::new(), false);
+        for (peer, absence) in &self.absences {
+            if linked.contains(peer) && absence.catch_up_time.is_none() {
+                returned.push(*peer);
+                needs_targets |= absence.needs_targets();
+            }
+        }
+        if returned.is_empty() {
+            return Ok(());
+        }
+        // The first poll after a return asks all linked peers, and their states become the targets.
+        let Some(states) = self.states(if needs_targets { linked } else { &returned }).await?
+        else {
+            return Ok(());
+        };
+        for (peer, absence) in self.absences.iter_mut().filter(|it| returned.contains(it.0)) {
+            if needs_targets && absence.needs_targets() {
+                absence.catch_up_targets =
+                    Some((states.values().cloned().collect(), Instant::now()));
+            }
+            if let Some((state, (targets, _))) =
+                states.get(peer).zip(absence.catch_up_targets.as_ref())
+                && targets.iter().all(|target| has_caught_up_with(state, target))
+            {
+                absence.catch_up_time = Some(absence.last_unlinked_at.elapsed());
+            }
+        }
+        Ok(())
+    }
+
     /// Gives an absent peer the id of a new member with its name.
     async fn recognize_restarts(&mut self, coordinator: &Snapshot) -> Result<(), AttachError> {
         let is_new = |id: &NodeId| {
@@ -187,15 +234,18 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
         Ok(())
     }
 
-    /// Polls until an error occurs, so the caller races it against the run. With `expects_failure`, it ends the load once
-    /// all peers that dropped out have caught up.
+    /// Polls until an error occurs, so the caller races it against the run. If the `point` expects an outage, it ends the
+    /// load once all peers that dropped out have caught up.
     pub(super) async fn run<T>(
         &mut self,
-        expects_failure: bool,
+        point: &Point,
         notify: &(dyn Fn(&str) + Sync),
         control: &Control<'_>,
     ) -> Result<T, AttachError> {
-        let (session, names) = (self.session, self.session.names());
+        let (session, expects_failure) = (self.session, point.has_attached_outage());
+        let duty = if control.cut_off.is_empty() { duty_in(point) } else { Duty::Nothing };
+        let peers = self.peers.clone();
+        let mut guide = Guide::new(duty, session.names(), peers.len() - 1, Instant::now());
         loop {
             let caught_up_at =
                 Option::<Vec<_>>::from_iter(self.absences.values().map(Absence::caught_up_at));
@@ -204,7 +254,7 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
             let is_over = expects_failure
                 && last_caught_up_at.is_some_and(|at| at.elapsed() >= AFTERMATH)
                 // Another machine may just have been unplugged.
-                && session.snapshots_under(&self.ids, &self.peers).await?.len() == self.peers.len();
+                && self.states(&peers).await?.is_some_and(|it| it.len() == peers.len());
             if is_over {
                 *control.ending.lock() = Ending::Now;
             } else if let Some(at) = last_dropout_at.filter(|_| expects_failure) {
@@ -238,7 +288,9 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                             .iter()
                             .any(|(id, _)| *id == ids[**peer] && !silent.contains(id))
                 });
-            for peer in unlinked {
+            let unheard = unlinked.iter().copied().filter(|peer| silent.contains(&ids[*peer]));
+            let unheard = BTreeSet::from_iter(unheard);
+            for &peer in &unlinked {
                 // An absence continues if the peer has not returned since the last poll. Otherwise a new one begins.
                 let ongoing =
                     self.absences.get(&peer).filter(|absence| absence.catch_up_targets.is_none());
@@ -250,34 +302,13 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                     catch_up_targets: None,
                     catch_up_time: None,
                 };
-                let is_first_dropout = self.absences.insert(peer, absence).is_none();
-                if is_first_dropout {
-                    notify(&format!("{} has dropped out.", names[peer]));
-                }
+                self.absences.insert(peer, absence);
             }
-            // Check the peers that have returned, but have not caught up yet.
-            for (peer, absence) in self
-                .absences
-                .iter_mut()
-                .filter(|(peer, absence)| linked.contains(peer) && absence.catch_up_time.is_none())
-            {
-                // The first poll after the return asks all linked peers, and their states become the targets.
-                let has_targets = (absence.catch_up_targets.as_ref())
-                    .is_some_and(|(_, at)| at.elapsed() < TARGETS_AGE_MAX);
-                let queried = if has_targets { &[*peer] } else { &linked[..] };
-                let mut snapshots = session.snapshots_under(ids, queried).await?;
-                let peer_state = snapshots.remove(peer);
-                absence.catch_up_targets.take_if(|_| !has_targets);
-                let (targets, _) = absence
-                    .catch_up_targets
-                    .get_or_insert_with(|| (snapshots.into_values().collect(), Instant::now()));
-                if peer_state.is_some_and(|peer_state| {
-                    targets.iter().all(|target| has_caught_up_with(&peer_state, target))
-                }) {
-                    absence.catch_up_time = Some(absence.last_unlinked_at.elapsed());
-                    notify(&format!("{} is back, and has caught up.", names[*peer]));
-                }
-            }
+            self.check_catch_up(&linked).await?;
+            let behind = self.absences.iter().filter(|(_, it)| it.catch_up_time.is_none());
+            let behind = behind.map(|(peer, _)| *peer).collect();
+            let missing = Missing { unlinked: unlinked.into_iter().collect(), unheard, behind };
+            guide.observe(&missing, polled_at).iter().for_each(|sentence| notify(sentence));
         }
     }
 
@@ -339,6 +370,15 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
                 catch_up_ms: absence.and_then(|absence| absence.catch_up_time).map(milliseconds),
             }
         }))
+    }
+}
+
+/// Returns what the user must do for a `point`, unless the nodes make the cut.
+fn duty_in(point: &Point) -> Duty {
+    match (point.has_attached_outage(), point.cuts_network) {
+        (false, _) => Duty::Nothing,
+        (true, true) => Duty::Cut,
+        (true, false) => Duty::Failure,
     }
 }
 
