@@ -671,6 +671,39 @@ fn links_in_documents_lead_somewhere() {
     none(judge(&all, links_lead_somewhere));
 }
 
+/// The pages that a comment, a message or a script names by their path exist, and so do their headings.
+fn names_existing_pages(file: &str, text: &str) -> Vec<String> {
+    let is_in_path = |c: char| c.is_alphanumeric() || "./#-_".contains(c);
+    let words = text.split(|c| !is_in_path(c)).map(|word| word.trim_end_matches('.'));
+    let paths = words.filter_map(|word| Some(&word[word.find("docs/")?..]));
+    paths
+        .filter(|path| path.contains(".md"))
+        .filter(|path| !links_lead_somewhere("README.md", &format!("[]({path})")).is_empty())
+        .map(|path| format!("{file}: `{path}` does not exist"))
+        .collect()
+}
+
+#[test]
+fn pages_that_other_files_name_exist() {
+    let mut all = Vec::from_iter(
+        ["src", "tests", "examples", "netconfig", ".ci", ".github"]
+            .iter()
+            .flat_map(|folder| files(folder, "")),
+    );
+    all.retain(|file| file != "tests/tidy.rs" && !file.starts_with("tests/fixtures/"));
+    all.push("Cargo.toml".to_owned());
+    let text = |file: &str| String::from_utf8(fs::read(root().join(file)).ok()?).ok();
+    let named = all.iter().filter_map(|file| Some(names_existing_pages(file, &text(file)?)));
+    none(named.flatten().collect());
+}
+
+#[test]
+fn a_missing_page_is_seen() {
+    let complaints = |text| names_existing_pages("src/a.rs", text).len();
+    assert_eq!(complaints("See `docs/lan.md`, ../docs/lan.md#ports. All: docs/*.md"), 0);
+    assert_eq!(complaints(r#"print("see docs/nowhere.md.") // docs/lan.md#nowhere"#), 2);
+}
+
 #[test]
 fn a_dead_link_is_seen() {
     let complaints = |link: &str| {

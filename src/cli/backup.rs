@@ -30,7 +30,7 @@ const BEGIN_TIME_MAX: Duration = Duration::from_secs(60);
 /// Writes a backup of a running node to a file.
 ///
 /// The node keeps serving. The file is verified, created atomically and readable only by its owner.
-/// In a partitioned cluster it has all shards, whichever node is asked. A node that has only part of
+/// In a sharded cluster it has all shards, whichever node is asked. A node that has only part of
 /// the data, or no quorum in strong mode, refuses (exit code 7). If a member is down in eventual
 /// mode, the file is written without the writes that only that member holds (exit code 5).
 #[derive(Debug, Args)]

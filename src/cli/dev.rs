@@ -55,7 +55,7 @@ pub struct DevArgs {
           value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: u16,
 
-    /// Partition the keys into this many shards, up to 256 [default: every node holds everything].
+    /// Divide the keys into this many shards, up to 256 [default: every node holds everything].
     #[arg(long, value_name = "N")]
     shards: Option<usize>,
 

@@ -48,7 +48,7 @@ const NODE_FLAGS: [Group; 8] = [
         &["strategy", "eager", "interval", "fanout", "profile", "allow-faults"],
     ),
     ("Toggle the consistency mode", &["consistency", "voters", "clock", "conditional-writes"]),
-    ("Partition", &["shards", "replicas"]),
+    ("Sharding", &["shards", "replicas"]),
     (
         "Network",
         &[

@@ -38,14 +38,14 @@ pub struct MembersArgs {
 /// The node rejects new writes and waits until a peer has its data. To stop a node temporarily,
 /// send it SIGTERM instead.
 ///
-/// In a partitioned cluster the node keeps serving while its replicas move to other nodes. That
+/// In a sharded cluster the node keeps serving while its replicas move to other nodes. That
 /// continues if this command is interrupted or the node restarts.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
     #[command(flatten)]
     peer: HttpArgs,
 
-    /// Keeps a node of a partitioned cluster that is still handing over its replicas.
+    /// Keeps a node of a sharded cluster that is still handing over its replicas.
     #[arg(long)]
     cancel: bool,
 
@@ -61,7 +61,7 @@ pub struct LeaveArgs {
 /// Retires unreachable members, so that the cluster stops waiting for them.
 ///
 /// They no longer count towards majorities, and what is kept for them is limited by --backlog-size.
-/// A retired member can return with its writes. A partitioned cluster replaces its replicas.
+/// A retired member can return with its writes. A sharded cluster replaces its replicas.
 /// A minority that retires the others and then switches to strong mode becomes a separate cluster.
 #[derive(Debug, Args)]
 #[command(override_usage = "quorumor retire [OPTIONS] <NODE>... [ADDR]")]

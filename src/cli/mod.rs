@@ -112,7 +112,7 @@ enum Command {
     Status(status::StatusArgs),
     /// Lists the members of the cluster.
     Members(members::MembersArgs),
-    /// Shows where the shards of a partitioned cluster are.
+    /// Shows where the shards of a sharded cluster are.
     Shards(shards::ShardsArgs),
     /// Shows the consistency mode of a running cluster, or switches it.
     Mode(mode::ModeArgs),

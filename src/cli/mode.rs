@@ -44,7 +44,7 @@ pub struct ModeArgs {
     without: Vec<String>,
 
     /// Sets the number of voters, also when already in strong mode [default: unchanged]. Not for a
-    /// partitioned cluster.
+    /// sharded cluster.
     #[arg(long, value_name = "N", requires = "to")]
     voters: Option<Voters>,
 

@@ -28,7 +28,7 @@ pub(super) struct RecoverArgs {
     #[arg(long)]
     dry_run: bool,
 
-    /// In a partitioned cluster: continues without the keys of shards that have no complete replica left.
+    /// In a sharded cluster: continues without the keys of shards that have no complete replica left.
     #[arg(long)]
     accept_loss: bool,
 

@@ -47,7 +47,7 @@ const QUEUED_CHUNKS_MAX: usize = 4;
 /// cluster gets everything. Restoring into that new cluster again also brings back keys deleted in
 /// between. To undo deletes, pass --as-new.
 ///
-/// In a partitioned cluster each key goes to its shard, whatever the shard count of the backup.
+/// In a sharded cluster each key goes to its shard, whatever the shard count of the backup.
 #[derive(Debug, Args)]
 #[command(mut_args = hide_redis_flags)]
 pub struct RestoreArgs {
@@ -75,7 +75,7 @@ pub struct RestoreArgs {
     dry_run: bool,
 
     /// Creates this data directory for the first node of a new cluster, instead of contacting a
-    /// node. Not for backups of partitioned clusters.
+    /// node. Not for backups of sharded clusters.
     #[arg(long, value_name = "DIR")]
     #[arg(value_parser = parse::path())]
     data: Option<PathBuf>,

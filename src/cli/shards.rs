@@ -27,7 +27,7 @@ const NOT_PARTITIONED: &str = "this cluster is not partitioned: every node holds
     members`).\nTo partition the keys, start a new cluster with --shards N --replicas R and restore a backup \
     into it.\n";
 
-/// Shows where the shards of a partitioned cluster are, and the moves that are under way.
+/// Shows where the shards of a sharded cluster are, and the moves that are under way.
 #[derive(Debug, Args)]
 pub(super) struct ShardsArgs {
     #[command(flatten)]

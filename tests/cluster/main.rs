@@ -11,6 +11,7 @@ mod files;
 #[allow(dead_code, reason = "each test binary uses a part of this")]
 mod harness;
 mod keys;
+mod manual;
 mod mistakes;
 mod password;
 #[cfg(unix)]

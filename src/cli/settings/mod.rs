@@ -192,7 +192,7 @@ pub struct Settings {
     #[serde(deserialize_with = "file::value", alias = "mode")]
     pub(super) consistency: Option<Mode>,
 
-    /// Partition the keys into this many shards, up to 256; fixed when the cluster is created [default:
+    /// Divide the keys into this many shards, up to 256; fixed when the cluster is created [default:
     /// every node holds everything].
     #[arg(long, env = "QUORUMOR_SHARDS", value_name = "N")]
     #[serde(deserialize_with = "file::value")]

@@ -12,6 +12,7 @@ mod empty;
 mod explained;
 mod first;
 mod graphs;
+mod guides;
 mod invite;
 mod mac;
 mod measured;

@@ -10,7 +10,7 @@ use super::unlinked::lan;
 use super::{World, ip};
 use crate::common::{PROGRAM, eventually, finish, input};
 
-const MACHINES: [&str; 3] = ["server", "ada", "bob"];
+pub(super) const MACHINES: [&str; 3] = ["server", "ada", "bob"];
 
 /// Starts the program without privileges, and without any other program on the `PATH`.
 const AS_USER: [&str; 6] =
@@ -29,15 +29,15 @@ fn sections() -> Vec<String> {
 }
 
 /// A command of the README.
-struct Step<'a> {
-    line: &'a str,
+pub(super) struct Step<'a> {
+    pub(super) line: &'a str,
     /// Says in which terminal or on which machines it runs.
-    comment: &'a str,
+    pub(super) comment: &'a str,
     /// Its output, if the README shows any.
-    shown: &'a str,
+    pub(super) shown: &'a str,
 }
 
-fn steps(section: &str) -> Vec<Step<'_>> {
+pub(super) fn steps(section: &str) -> Vec<Step<'_>> {
     let blocks = section.split("```").skip(1).step_by(2);
     let commands = blocks.flat_map(|block| match block.split_once('\n').unwrap() {
         ("sh", text) => text.lines().collect(),
@@ -66,20 +66,22 @@ fn words(output: &str) -> Vec<Vec<&str>> {
 }
 
 /// Someone who follows the README: on the server alone, or on all machines.
-struct Reader {
-    world: World,
+pub(super) struct Reader {
+    pub(super) world: World,
     is_on_lan: bool,
+    /// The latest code of `--create`, as the reader types it.
+    code: String,
     /// The modes in which all three terminals were in sync.
     modes: Vec<&'static str>,
 }
 
 impl Reader {
     /// The server has only loopback until the README comes to the LAN.
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let world = lan(&MACHINES);
         ip(&world.namespace("server"), "link set eth0 down");
         fs::create_dir(world.folder.path().join("server")).unwrap();
-        Self { world, is_on_lan: false, modes: Vec::new() }
+        Self { world, is_on_lan: false, code: String::new(), modes: Vec::new() }
     }
 
     fn command(&self, machine: &str, arguments: &[&str]) -> Command {
@@ -95,13 +97,13 @@ impl Reader {
         }
     }
 
-    fn interrupt_all(&mut self) {
+    pub(super) fn interrupt_all(&mut self) {
         while let Some(name) = self.world.nodes.first().map(|it| it.0.clone()) {
             self.interrupt(&name);
         }
     }
 
-    fn await_output(&self, name: &str, text: &str) {
+    pub(super) fn await_output(&self, name: &str, text: &str) {
         eventually(text, || self.world.said(name).contains(text).then_some(()));
     }
 
@@ -143,50 +145,60 @@ impl Reader {
         if section.split("```").next().unwrap().contains("Stop ") {
             self.interrupt_all();
         }
-        if section.starts_with(LAN) {
-            ip(&self.world.namespace("server"), "link set eth0 up");
-            self.is_on_lan = true;
-        } else if section.starts_with(ALONE) {
-            ip(&self.world.namespace("server"), "link set eth0 down");
-            self.is_on_lan = false;
+        if section.starts_with(LAN) || section.starts_with(ALONE) {
+            self.plug_in(section.starts_with(LAN));
         }
-        let (mut code, mut printed) = (String::new(), String::new());
-        for Step { line, comment, shown } in steps(section) {
-            let line = line.replace("cargo run -- ", "quorumor ");
-            let line = Vec::from_iter(line.split_whitespace());
-            match line[..] {
-                // CI runs these itself, which `tests/tidy.rs` checks.
-                ["cargo", ..] => {}
-                ["quorumor", "dev", ..] => {
-                    self.start_in_terminal("dev", &line[1..]);
-                    self.run("server", &["status", "--wait-converged", "30s"], "");
-                }
-                ["quorumor", "node", ..] if !self.is_on_lan => {
-                    let terminal = &comment.strip_prefix("terminal ").unwrap()[..1];
-                    self.start_in_terminal(terminal, &line[1..]);
-                }
-                ["quorumor", "node", ref flags @ ..] if comment.contains("first") => {
-                    self.restart(&["server"], flags, "");
-                    code = self.world.code("server").replace('-', " ") + "\n";
-                }
-                ["quorumor", "node", ref flags @ ..] => {
-                    self.restart(&MACHINES[usize::from(comment.contains("other"))..], flags, &code);
-                    self.world.meet(&MACHINES);
-                    for machine in MACHINES {
-                        eventually("service", || {
-                            (self.world.ask(machine, "SET up 1") == "+OK").then_some(())
-                        });
-                    }
-                }
-                ["quorumor", ref arguments @ ..] => {
-                    let laptop = if comment.contains("another") { "bob" } else { "ada" };
-                    let machine = if self.is_on_lan { laptop } else { "server" };
-                    printed += &self.run(machine, arguments, shown);
-                }
-                _ => panic!("{line:?} needs another program"),
+        steps(section).into_iter().map(|step| self.take(step)).collect()
+    }
+
+    /// Connects the server to the LAN, or takes it off.
+    pub(super) fn plug_in(&mut self, is_on_lan: bool) {
+        let state = if is_on_lan { "up" } else { "down" };
+        ip(&self.world.namespace("server"), &format!("link set eth0 {state}"));
+        self.is_on_lan = is_on_lan;
+    }
+
+    /// Runs one command where its comment says, and returns what it has printed if it is a client command.
+    pub(super) fn take(&mut self, Step { line, comment, shown }: Step<'_>) -> String {
+        let line = line.replace("cargo run -- ", "quorumor ");
+        let line = Vec::from_iter(line.split_whitespace().map(|word| word.trim_matches('\'')));
+        match line[..] {
+            // CI runs these itself, which `tests/tidy.rs` checks.
+            ["cargo", ..] => {}
+            ["quorumor", "dev", ..] => {
+                self.start_in_terminal("dev", &line[1..]);
+                self.run("server", &["status", "--wait-converged", "30s"], "");
             }
+            ["quorumor", "node", ..] if !self.is_on_lan => {
+                let terminal = &comment.strip_prefix("terminal ").unwrap()[..1];
+                self.start_in_terminal(terminal, &line[1..]);
+            }
+            ["quorumor", "node", ref flags @ ..] if comment.contains("first") => {
+                self.restart(&["server"], flags, "");
+                self.code = self.world.code("server").replace('-', " ") + "\n";
+            }
+            ["quorumor", "node", ref flags @ ..] => {
+                self.restart(
+                    &MACHINES[usize::from(comment.contains("other"))..],
+                    flags,
+                    &self.code.clone(),
+                );
+                self.world.meet(&MACHINES);
+                for machine in MACHINES {
+                    eventually("service", || {
+                        let mut set = self.command(machine, &["set", "up", "1"]);
+                        finish(&mut set).status.success().then_some(())
+                    });
+                }
+            }
+            ["quorumor", ref arguments @ ..] => {
+                let laptop = if comment.contains("another") { "bob" } else { "ada" };
+                let machine = if self.is_on_lan { laptop } else { "server" };
+                return self.run(machine, arguments, shown);
+            }
+            _ => panic!("{line:?} needs another program"),
         }
-        printed
+        String::new()
     }
 
     fn report(&self, machine: &str) -> String {
