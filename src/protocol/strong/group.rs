@@ -302,7 +302,7 @@ impl Group {
         self.allow_for_large_proposal(entry.len());
         let result = self.library.propose(library_now, entry);
         self.collect_actions();
-        result.map(|id| self.proposals.begin(id)).map_err(refusal_of)
+        result.map(|id| self.proposals.begin(id, self.library.commit_index())).map_err(refusal_of)
     }
 
     /// One past the highest slot that this voter has recorded, or knows to be decided.
@@ -440,11 +440,19 @@ impl Group {
             .unwrap_or(u32::MAX)
             .min(self.window_slots());
         let backoff = self.retry_backoff.map(|(_, backoff)| backoff).unwrap_or_default();
+        let voter_change_pause =
+            self.voter_change_pause_until.filter(|_| !self.has_proposal_for_former_primary());
         Some(
             self.postpone_deadline(due + joining_delay + backoff)
-                .max(self.voter_change_pause_until.unwrap_or_default())
+                .max(voter_change_pause.unwrap_or_default())
                 .max(due + timing::DELAY_PER_PENDING_SLOT * undecided_slots.saturating_sub(1)),
         )
+    }
+
+    /// Whether an undecided proposal of this voter dates from before the present primary. That primary may never have
+    /// received it. Only a timer makes the library propose it again, so the timers must not pause for that primary.
+    fn has_proposal_for_former_primary(&self) -> bool {
+        self.primary_since().is_some_and(|(_, slot)| self.proposals.has_undecided_from_before(slot))
     }
 
     /// Returns when a voter counts as silent, if a request that was sent at `requested_at` stays unanswered.
@@ -539,7 +547,9 @@ impl Group {
         let library_now = self.library_time(now);
         let result = self.library.propose_reconfiguration(library_now, voters.clone(), voters);
         self.collect_actions();
-        result.map(|id| _ = self.proposals.begin(id)).map_err(refusal_of)
+        result
+            .map(|id| _ = self.proposals.begin(id, self.library.commit_index()))
+            .map_err(refusal_of)
     }
 
     /// Whether the log since the last checkpoint has reached either limit, and has a decided slot to truncate.

@@ -156,6 +156,10 @@ impl Timing {
         }
     }
 
+    pub(crate) fn with_round_trip_of_at_least(self, round_trip: Duration) -> Self {
+        Self { round_trip: self.round_trip.max(round_trip), ..self }
+    }
+
     /// Adjusts the timing for links that use large-value transfers. The `queue_delay` that the transfers have measured
     /// is added to the round trip.
     pub(crate) fn with_transfers(self, queue_delay: Duration) -> Self {

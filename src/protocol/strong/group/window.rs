@@ -8,6 +8,7 @@
 //! The library takes its window only at its start. So a change starts it again from its records, as after a crash in
 //! which nothing was lost. That waits for a moment when all records are durable and this voter awaits no proposal.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quepaxa::{Action, ProposalId, Replica};
@@ -23,27 +24,35 @@ const WIDEN_FROM: Duration = Duration::from_millis(4);
 /// state.
 const WIDE_TIME_MIN: Duration = Duration::from_secs(30);
 
-/// Numbers this voter's proposals across the library's starts, and counts the undecided ones.
+/// Numbers this voter's proposals across the library's starts, and tracks the undecided ones.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     /// The number of the library's proposal 0.
     first_number: u64,
     next_number: u64,
-    undecided_count: usize,
+    /// The undecided proposals by number, each with the first undecided slot at the time when it was made.
+    undecided: BTreeMap<u64, u64>,
 }
 
 impl Proposals {
-    /// Counts a new proposal, and returns its number.
-    pub(super) fn begin(&mut self, id: ProposalId) -> u64 {
+    /// Records a new proposal, and returns its number.
+    pub(super) fn begin(&mut self, id: ProposalId, first_undecided_slot: u64) -> u64 {
         let number = self.first_number + id.0;
-        (self.next_number, self.undecided_count) = (number + 1, self.undecided_count + 1);
+        self.next_number = number + 1;
+        self.undecided.insert(number, first_undecided_slot);
         number
     }
 
-    /// Counts a proposal as decided, and returns its number.
+    /// Records that a proposal is decided, and returns its number.
     pub(super) fn end(&mut self, id: ProposalId) -> u64 {
-        self.undecided_count = self.undecided_count.saturating_sub(1);
-        self.first_number + id.0
+        let number = self.first_number + id.0;
+        self.undecided.remove(&number);
+        number
+    }
+
+    /// Whether an undecided proposal was made before the log had reached `slot`.
+    pub(super) fn has_undecided_from_before(&self, slot: u64) -> bool {
+        self.undecided.first_key_value().is_some_and(|(_, made_at)| *made_at < slot)
     }
 }
 
@@ -69,7 +78,7 @@ impl Group {
     /// Whether [`Self::fit_window`] could change the window now.
     pub(crate) fn may_resize_window(&self) -> bool {
         !self.has_started_pipelined()
-            && self.proposals.undecided_count == 0
+            && self.proposals.undecided.is_empty()
             && self.unsynced.is_empty()
             && self.actions.is_empty()
             && self.is_needed

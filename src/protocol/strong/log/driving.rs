@@ -6,6 +6,7 @@
 //! Source: the guide of the crate `quepaxa` on driving a replica.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::Log;
 use crate::protocol::gossip::Peers;
@@ -19,6 +20,7 @@ use crate::protocol::strong::group::{Group, GroupOutput, RecordBatch, Timing};
 use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
+use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// The records and messages that wait for a sync.
@@ -39,7 +41,25 @@ impl Log {
         Timing::from_round_trips(links.map(|link| link.round_trip).collect())
     }
 
+    /// Returns the round trip to the nearest majority of the voters for which `counts` holds. Returns `None` if too few
+    /// of them are linked, or this is the only voter.
+    pub(crate) fn round_trip_to_majority(
+        peers: &Peers,
+        hard_state: &HardState,
+        counts: impl Fn(Voter) -> bool,
+    ) -> Option<Duration> {
+        let voters = hard_state.ledger.voter_set.iter().filter(|(voter, _)| counts(**voter));
+        let links = voters.filter_map(|(_, node)| peers.live(*node));
+        let mut round_trips = Vec::from_iter(links.map(|link| link.round_trip));
+        round_trips.sort_unstable();
+        // This voter counts towards the majority itself.
+        round_trips.get(hard_state.ledger.majority().checked_sub(2)?).copied()
+    }
+
     /// Adapts the log's timers to the links to the other voters.
+    ///
+    /// While some voters are lost, every slot may need a far one. Timers that were shorter than such a slot would make
+    /// each backup propose by itself, and the backups and the primary would keep taking slots from each other.
     pub(crate) fn adapt_timing(
         &mut self,
         state: &Replicated,
@@ -47,8 +67,12 @@ impl Log {
         hard_state: &HardState,
         now: Time,
     ) {
+        let needed_round_trip =
+            Self::round_trip_to_majority(peers, hard_state, |voter| !self.is_silent(voter, now));
         let Some(group) = self.role.group_mut() else { return };
-        let (timing, transfers) = (Self::link_timing(peers, hard_state), state.transfers());
+        let timing = Self::link_timing(peers, hard_state);
+        let timing = timing.with_round_trip_of_at_least(needed_round_trip.unwrap_or_default());
+        let transfers = state.transfers();
         group.set_current_timing(if state.uses_transfers() {
             timing.with_transfers(transfers.queue_delay(now))
         } else {

@@ -50,9 +50,14 @@ impl Log {
             .then(|| voting.group.silence_deadline(request.since))
     }
 
-    /// Whether this voter is taking over, and `voter` has left its request unanswered for too long.
+    /// Whether `voter` has left this voter's request unanswered for too long.
+    pub(super) fn is_silent(&self, voter: Voter, now: Time) -> bool {
+        self.silence_deadline(voter).is_some_and(|at| at <= now)
+    }
+
+    /// Whether this voter is taking over, and `voter` is silent.
     pub(crate) fn is_silent_in_takeover(&self, voter: Voter, now: Time) -> bool {
-        self.is_taking_over() && self.silence_deadline(voter).is_some_and(|at| at <= now)
+        self.is_taking_over() && self.is_silent(voter, now)
     }
 
     /// Whether the primary is silent. If it is too early to tell, schedules a poll.

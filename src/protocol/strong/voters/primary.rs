@@ -28,6 +28,7 @@ use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, View};
+use crate::protocol::strong::log::Log;
 use crate::protocol::wire::event::Notice;
 use crate::protocol::wire::framing::COST_REPORT_PREFIX;
 use crate::protocol::wire::ledger::Voter;
@@ -176,7 +177,8 @@ impl PrimaryChoice {
         self.costs
             .retain(|node, _| cx.hard_state.is_strong_mode() && ledger.voter_of(*node).is_some());
         self.confirmed_costs.retain(|node, _| can_be_primary && self.costs.contains_key(node));
-        let Some(cost) = own_cost(cx.view()).filter(|_| can_be_primary) else {
+        let cost = Log::round_trip_to_majority(cx.gossip.peers(), cx.hard_state, |_| true);
+        let Some(cost) = cost.filter(|_| can_be_primary) else {
             (self.backoff, self.next_campaign_at) = (Duration::ZERO, Time::START);
             return;
         };
@@ -318,17 +320,6 @@ fn is_lost(view: View<'_>, voter: Voter, now: Time) -> bool {
 /// Whether this voter is taking over, and the library would pass the primary's role to a lost voter.
 fn has_lost_successor(view: View<'_>, now: Time) -> bool {
     view.log.successor_in_takeover().is_some_and(|it| is_lost(view, it, now))
-}
-
-/// Returns the round trip to the nearest majority, or `None` if no majority is reachable or this is the only voter.
-fn own_cost(view: View<'_>) -> Option<Duration> {
-    let ledger = &view.hard_state.ledger;
-    let links = ledger.voter_set.values().filter_map(|it| view.gossip.peers().live(*it));
-    let mut round_trips = Vec::from_iter(links.map(|it| it.round_trip));
-    round_trips.sort_unstable();
-    // This voter counts towards the majority itself.
-    let peers_needed = ledger.majority().checked_sub(1)?;
-    round_trips.get(peers_needed.checked_sub(1)?).copied()
 }
 
 /// Whether this voter may campaign. The voter set must not be changing: the library and the ledger list the same

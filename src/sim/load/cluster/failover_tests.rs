@@ -39,7 +39,8 @@ impl Cluster {
     }
 }
 
-fn fail_over(case: &Case) -> Result<(), Violation> {
+/// Returns the longest wait of the voters' writes from a second after the cut on.
+fn fail_over(case: &Case) -> Result<Duration, Violation> {
     // Without shards, one more node is no voter.
     let nodes = case.voters + usize::from(!case.has_shards);
     let mut conditions = Conditions::new(nodes, Profile::builtin("lan").unwrap());
@@ -79,10 +80,13 @@ fn fail_over(case: &Case) -> Result<(), Violation> {
         assert!(wait < FAILOVER_TIME_MAX + detection, "{case:?}: a write at {node} took {wait:?}");
     }
 
+    let later_writes = cluster.answered(cut_at + FAILOVER_TIME_MAX).into_iter();
+    let later_wait = later_writes.filter(|it| order.contains(&it.node)).map(|it| it.wait).max();
+
     lost.iter().try_for_each(|node| cluster.bring_back(*node))?;
     cluster.settle()?;
     assert_eq!(cluster.succession().len(), case.voters, "{case:?}");
-    Ok(())
+    Ok(later_wait.unwrap_or_default())
 }
 
 /// Every minority of five voters that has the primary, with each other backup as the far one, or none.
@@ -141,15 +145,29 @@ fn fail_over_at_random(seed: u64) {
     fail_over(&case).unwrap_or_else(|violation| panic!("{case:?}: {violation}"));
 }
 
+/// The majority that is left needs the far voter for every slot, which takes 20 ms. A write may have to wait for one
+/// slot, and a write at the far voter has 20 ms more to travel. It must not also have to compete for its slot.
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn writes_are_quick_again_while_the_majority_needs_a_far_voter() -> Result<(), Violation> {
+    let (lost, far) = (vec![4, 6], Some(3));
+    let case = Case { seed: 60_393, voters: 7, has_shards: false, lost, far, pause: 10 * MS };
+    let wait = fail_over(&case)?;
+    assert!(wait < 100 * MS, "{wait:?}");
+    Ok(())
+}
+
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn random_minorities_are_replaced() {
     (0..8).for_each(fail_over_at_random);
 }
 
+/// The campaign past a lost successor is decided late. Meanwhile the library passes the role on twice, and writes
+/// that were forwarded to the lost successor must not wait until the campaign has taken effect.
 #[test]
-#[ignore = "known fault: with three of seven voters lost and another far, a write waits 1.4 s"]
-fn known_fault_a_write_waits_over_a_second_in_a_failover_of_seven() {
+#[ignore = "needs the optimised build of tests/run"]
+fn writes_for_a_lost_successor_do_not_wait_for_a_late_campaign() {
     fail_over_at_random(60_337);
 }
 
