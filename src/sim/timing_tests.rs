@@ -21,7 +21,6 @@ use super::world::{World, index_of};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::{Answer, Mode};
 use crate::protocol::model::config::Durability;
-use crate::protocol::model::level::LEVEL_MIN;
 use crate::protocol::model::time::Time;
 use crate::protocol::profile::Profile;
 use crate::protocol::shard::InjectedBug;
@@ -429,7 +428,10 @@ fn a_forwarded_lock_survives_its_voter() {
 
 /// Before a voter replies to a command that sets a TTL, it checks that it has not counted the TTL
 /// from too early a time. It uses clock readings that travel with its proposal. This test compares latency and message
-/// counts with those of voters that trust their own clocks, at wire level 30.
+/// counts with those of voters that trust their own clocks.
+///
+/// The count depends on which backups a busy primary asks, and it chooses them anew only every 128 slots. So each
+/// sample has enough writes for several such choices.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
@@ -437,19 +439,19 @@ fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
         let [without_check, with_check] =
             [InjectedBug::TrustsOwnClocks, InjectedBug::No].map(|bug| {
                 let mut cluster = TimingCluster::with_plan(false, voters, profile, |plan| {
-                    (plan.level, plan.injected_bug) = (LEVEL_MIN, bug)
+                    plan.injected_bug = bug
                 });
                 cluster.refresh_clock_readings();
                 [cluster.voters[0], cluster.voters[1], cluster.non_voter].map(|node| {
                     cluster.world.reset_tally();
-                    let mut waits = Vec::from_iter((0..300).map(|_| {
+                    let mut waits = Vec::from_iter((0..1_200).map(|_| {
                         let token = cluster.send(node, "SET session 1 EX 9");
                         let (_, latency) = cluster.await_reply(token);
                         latency.as_secs_f64()
                     }));
                     waits.sort_by(f64::total_cmp);
                     let messages = cluster.world.tally().total().messages;
-                    let (median, total) = (waits[150], waits.iter().sum::<f64>());
+                    let (median, total) = (waits[waits.len() / 2], waits.iter().sum::<f64>());
                     [median, total, messages as f64]
                 })
             });
