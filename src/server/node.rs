@@ -160,6 +160,8 @@ impl Node {
         cluster_record
             .addresses()
             .for_each(|(member, address)| home.host.net().dial_remembered(member, address));
+        // Record that this start has a secret, before the caller reports that the node runs.
+        parts.cluster_file.refresh().await;
         parts.spawn_periodic_tasks();
         Ok(Self(parts))
     }

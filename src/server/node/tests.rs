@@ -64,6 +64,20 @@ pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
     result
 }
 
+/// The node may be killed at any time after its start.
+#[test]
+fn a_node_has_recorded_its_use_of_a_secret_when_its_start_returns() {
+    async_std::task::block_on(async {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
+        config.secret = Some(Secret::ephemeral().unwrap());
+        config.storage = Some(StorageConfig::new(folder.path()));
+        let node = Node::start(config).await.unwrap();
+        assert!(super::ClusterRecord::read(folder.path()).is_some_and(|it| it.had_secret()));
+        node.close().await;
+    });
+}
+
 /// A deferred reply, such as one to a request that a switch has held, is not delivered before its write is durable.
 #[test]
 fn a_deferred_reply_waits_for_the_disk() {
