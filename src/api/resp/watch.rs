@@ -19,14 +19,11 @@ use super::shared::{Shared, WatchChannels};
 use super::threads::Threads;
 use crate::protocol::wire::message::Published;
 use crate::server::rpc::watch::{Event, Piece, PieceSplitter, Query};
-use crate::server::watch;
+use crate::server::watch::{self, WATCHES_MAX};
 use crate::{msgpack, task};
 
 /// The prefix of the channel names.
 pub(crate) const CHANNEL: &[u8] = b"__quorumor_follow__:";
-
-/// The most watches at a listener.
-const WATCHES_MAX: usize = 1_024;
 
 /// How often the node sends an empty message to show that it is alive, and checks that the client is still subscribed.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);

@@ -16,7 +16,7 @@ use crate::task;
 const LEASE_TIME: Duration = PEER_TIMEOUT.saturating_mul(3);
 
 /// The maximum number of feeds for peers: all the watches of four nodes, or 80 at each of 50.
-const LEASES_MAX: usize = 4_096;
+const LEASES_MAX: usize = 4 * super::WATCHES_MAX;
 
 /// The feeds by their random ids.
 #[derive(Default)]

@@ -29,6 +29,9 @@ use crate::protocol::command::operation::{Argument, Keys, Operation};
 use crate::protocol::model::id::ShardId;
 use crate::task;
 
+/// The most watches at a listener.
+pub(crate) const WATCHES_MAX: usize = 1_024;
+
 /// The pause before a shard gets a new source.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
