@@ -6,7 +6,6 @@
 #[path = "../common/harness.rs"]
 mod harness;
 
-mod amounts;
 mod backup;
 mod class;
 mod cli;

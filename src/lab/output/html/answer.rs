@@ -5,7 +5,7 @@
 //! rows with their values of the swept parameter, and a `Pen` is the colour and marker of one series. The template
 //! `answer.html` renders the result.
 
-use super::accounts::{AccountView, Subtraction};
+use super::accounts::AccountView;
 use super::axis::Axis;
 use super::chart::{Chart, FULL_WIDTH, HALF_WIDTH, Mark, Pen, Pens};
 use super::graph::Drawing;
@@ -37,7 +37,6 @@ pub(super) struct Answer {
     /// The figure beside the answer. Without one, the bars stand there.
     pub(super) picture: Option<Picture>,
     pub(super) accounts: Vec<AccountView>,
-    pub(super) subtraction: Option<Subtraction>,
     /// The bar chart. `bars` is empty if the view is plotted as curves.
     pub(super) columns: Vec<Column>,
     pub(super) bars: Vec<BarRow>,
@@ -189,14 +188,17 @@ impl Answer {
             view.topic.plot,
             Plot::Modes | Plot::VersusCalculated(..) | Plot::BarsWithAccounts
         );
-        let accounted = if shows_accounts { Self::labelled(view, pictured) } else { Vec::new() };
+        let accounts = if shows_accounts {
+            AccountView::all(&Self::labelled(view, pictured))
+        } else {
+            Vec::new()
+        };
         Self {
             title,
             is_simulated,
             note,
             picture,
-            accounts: AccountView::all(&accounted),
-            subtraction: Subtraction::of(&accounted),
+            accounts,
             columns,
             bars,
             keys,
