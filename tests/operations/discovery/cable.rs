@@ -187,7 +187,7 @@ fn different_cables_are_pulled_in_a_cluster_with_shards() {
     let (said, runs) = result(&mut world, 0);
     assert_cut(&runs[0], &["bob"], times[0]);
     assert_cut(&runs[1], &["cyd"], times[1]);
-    for words in ["The cuts differed", "With bob away, clients", "With cyd away, clients"] {
+    for words in ["the cuts differed", "With bob away, clients", "With cyd away, clients"] {
         assert!(said.contains(words), "{words}");
     }
     assert!(runs[1]["stale_reads"]["stale"] == 0 && !said.contains("voters"));
