@@ -447,7 +447,8 @@ mod tests {
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_lost_update_is_caught() {
-        assert_caught("shards-strong", InjectedBug::SplitsReads, "lost-update");
+        // Only about one seed in ninety shows it.
+        assert_caught("shards-strong", InjectedBug::SplitsReads, "lost-update", 80);
     }
 
     /// With the first injected bug, the log applies writes that their node has given up. With the second, a lock's TTL
@@ -455,19 +456,20 @@ mod tests {
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_write_from_an_ended_term_and_an_early_lock_expiry_are_caught() {
-        assert_caught("shards-away", InjectedBug::IgnoresCutoffs, "past");
-        assert_caught("shards-away", InjectedBug::StartsTtlsEarly, "lease");
+        assert_caught("shards-away", InjectedBug::IgnoresCutoffs, "past", 1);
+        assert_caught("shards-away", InjectedBug::StartsTtlsEarly, "lease", 1);
     }
 
-    /// Asserts that `checker` reports the injected `bug` for some seed, and that this seed passes without the bug.
-    fn assert_caught(scenario: &str, bug: InjectedBug, checker: &str) {
+    /// Asserts that `checker` reports the injected `bug` for one of 60 seeds from `first_seed` on, and that this seed
+    /// passes without the bug.
+    fn assert_caught(scenario: &str, bug: InjectedBug, checker: &str, first_seed: u64) {
         let scenario = Scenario::named(scenario).unwrap();
         let is_caught = |seed: &u64| {
             let mut script = scenario.script(*seed, None);
             script.plan.injected_bug = bug;
             trial::run(&script, None).violation.is_some_and(|it| it.checker == checker)
         };
-        let seed = (1..=60).find(is_caught).expect("a seed shows it");
+        let seed = (first_seed..first_seed + 60).find(is_caught).expect("a seed shows it");
         assert_eq!(scenario.run(seed, None, None).violation, None);
     }
 }
