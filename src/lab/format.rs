@@ -13,14 +13,18 @@ pub(in crate::lab) fn plain(number: f64) -> String {
 /// Formats a number with as many decimal places, up to three, as give it three significant digits: `1234`, `12.3`,
 /// `0.012`.
 pub(in crate::lab) fn short(number: f64) -> String {
+    format!("{number:.*}", places_of(number))
+}
+
+/// Returns the decimal places with which `short` formats a number.
+pub(in crate::lab) fn places_of(number: f64) -> usize {
     // Each bound is the smallest value that rounds up to 100, 10 or 1.
-    let places = match number.abs() {
+    match number.abs() {
         size if size >= 99.95 => 0,
         size if size >= 9.995 => 1,
         size if size >= 0.9995 => 2,
         _ => 3,
-    };
-    format!("{number:.places$}")
+    }
 }
 
 /// Formats a percentage. A value between 0 and 100 is never rounded to either, which would read as "none" or "all".

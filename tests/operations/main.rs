@@ -6,6 +6,7 @@
 #[path = "../common/harness.rs"]
 mod harness;
 
+mod amounts;
 mod backup;
 mod class;
 mod cli;

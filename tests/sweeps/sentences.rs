@@ -160,10 +160,29 @@ fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
         items(text).count() == set.len()
             && items(text).zip(set).all(|(text, row)| shows(text, row.value(title)))
     };
+    let is_on_difference =
+        [" mode adds ", " as long", "that is no clear"].iter().any(|it| sentence.contains(it));
     if let Some((rest, title)) = FIGURES.iter().find_map(|it| Some((after(it.0)?, it.1))) {
         is_sweep(sentence, rest, title, rows)
-    } else if let Some(rest) = after("strong mode took ") {
-        is_difference(rest, one("mode", "strong"), named_rows(first, first, rows)[0])
+    } else if let Some(rest) = after(", and strong mode in ") {
+        let [eventual, strong] = modes(first, rows);
+        shows(after("reached all nodes in ").unwrap(), eventual.value(TO_ALL))
+            && is_strong_time(rest, eventual, strong)
+    } else if first.contains(", and strong mode in ") && is_on_difference {
+        is_difference(sentence, modes(first, rows))
+    } else if let Some(rest) = after("the slower one adds ") {
+        let figures = between(first, "(", " ms)")[0].split(" against ");
+        let figures = Vec::from_iter(figures.map(|it| it.parse::<f64>().unwrap()));
+        adds_up(rest, [figures[1], figures[0]])
+    } else if let Some(rest) = after("at p99, writes took ") {
+        items(rest.split(", mostly").next().unwrap()).all(|text| {
+            let mode = text.rsplit(' ').nth(1).unwrap();
+            let row = named_rows(first, first, rows)
+                .into_iter()
+                .find(|it| value("mode", it).unwrap() == mode);
+            let ms = row.unwrap().value("p99 from issue to all");
+            if text.starts_with("far longer") { !ms.is_finite() } else { shows(text, ms) }
+        })
     } else if let Some(rest) = after("rounds alone took ") {
         shows(rest, twin(one("mode", "eventual"), "strategy", "push-pull", rows).value(TO_ALL))
     } else if sentence == "rounds alone did not converge" {
@@ -329,26 +348,46 @@ fn is_factor(text: &str, factor: f64) -> bool {
         <= 0.5 * 0.1_f64.powi(places as i32) + 0.005 * factor
 }
 
-/// Whether `text` has strong mode's time, as a difference exactly if it is clearly longer, and the stale reads.
-fn is_difference(text: &str, strong: &Row, eventual: &Row) -> bool {
-    let [strong_ms, eventual_ms] = [strong, eventual].map(|it| it.value(TO_ALL));
-    let ratio = text.split(", ").nth(1).unwrap();
-    let has_ratio = if let Some(percent) = ratio.strip_prefix("only ") {
-        let percent: f64 = percent.split(' ').next().unwrap().parse().unwrap();
-        (percent - 100.0 * strong_ms / eventual_ms).abs() <= 0.6
-            && is_apart(1.0, TO_ALL, [strong, eventual])
-    } else if ratio.starts_with("about as long") {
-        let orders = [[strong, eventual], [eventual, strong]];
-        !orders.into_iter().any(|pair| is_apart(1.01, TO_ALL, pair))
-    } else {
-        is_factor(ratio, strong_ms / eventual_ms) && is_apart(1.0, TO_ALL, [eventual, strong])
-    };
-    let has_time = has_ratio && shows(text, strong_ms);
-    let stale = text.split_once("had no stale reads (eventual: ").map(|it| it.1);
-    has_time
+/// The eventual and the strong row that the `first` sentence compares.
+fn modes<'a>(first: &str, rows: &'a [Row]) -> [&'a Row; 2] {
+    let named = named_rows(first, first, rows);
+    ["eventual", "strong"]
+        .map(|mode| *named.iter().find(|it| value("mode", it).unwrap() == mode).unwrap())
+}
+
+/// Whether `text` has strong mode's time, and the stale reads.
+fn is_strong_time(text: &str, eventual: &Row, strong: &Row) -> bool {
+    let stale = text.split_once("with no stale reads (eventual: ").map(|it| it.1);
+    shows(text, strong.value(TO_ALL))
         && stale.is_none_or(|share| {
             strong.value("Stale reads") == 0.0 && shows(share, eventual.value("Stale reads"))
         })
+}
+
+/// Whether `sentence` names the slower mode with the whole difference, exactly if the runs lie apart.
+fn is_difference(sentence: &str, mut pair: [&Row; 2]) -> bool {
+    pair.sort_by(|one, other| one.value(TO_ALL).total_cmp(&other.value(TO_ALL)));
+    let ms = pair.map(|it| it.value(TO_ALL));
+    let slower = value("mode", pair[1]).unwrap() + " mode ";
+    match sentence.split_once(&slower).map(|it| it.1) {
+        None => sentence.starts_with("that is no clear") && !is_apart(1.01, TO_ALL, pair),
+        Some(claim) => {
+            is_apart(1.0, TO_ALL, pair)
+                && claim
+                    .strip_prefix("adds ")
+                    .map_or_else(|| is_factor(claim, ms[1] / ms[0]), |it| adds_up(it, ms))
+        }
+    }
+}
+
+/// Whether the amounts of a list add up to the difference of two times, which are printed with three digits.
+fn adds_up(list: &str, [faster_ms, slower_ms]: [f64; 2]) -> bool {
+    let sum = |text: &str| -> f64 {
+        let before_units = text.split(" ms ").filter_map(|it| it.rsplit(' ').next());
+        before_units.take(text.matches(" ms ").count()).map(|it| it.parse::<f64>().unwrap()).sum()
+    };
+    let (added, saved) = list.split_once(", minus ").unwrap_or((list, ""));
+    (sum(added) - sum(saved) - (slower_ms - faster_ms)).abs() <= 0.01 * slower_ms + 1e-3
 }
 
 /// Checks some of the [`LISTS`], alone and with each later one.

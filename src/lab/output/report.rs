@@ -374,6 +374,10 @@ impl Report {
         );
         *text += &wrapped(&title, "", columns.unwrap_or(usize::MAX));
         let _ = writeln!(text, "{}\n", table::fitted(&titles, &lines, 4, columns));
+        for pair in pairs(&self.rows, self.baseline_rows.as_deref()).into_iter().flatten() {
+            let reason = pair.reason(["the baseline", "this run"]);
+            text.extend(reason.map(|it| wrapped(&it, "", text_columns(columns)) + "\n"));
+        }
     }
 
     /// Writes a line for each failed row, each crossed condition, and each check that had too few samples.

@@ -26,7 +26,6 @@ mod operations;
 mod partition;
 mod pictures;
 mod reads;
-mod reasons;
 mod recovery;
 mod scale_out;
 mod scale_up;

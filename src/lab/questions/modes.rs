@@ -1,18 +1,20 @@
-//! `compare modes`: the time for a write to reach all nodes in eventual and in strong mode, the reasons for it, and the
+//! `compare modes`: the time for a write to reach all nodes in eventual and in strong mode, what makes the difference, and the
 //! cost in stale reads.
 //!
 //! A `Row` is the repeated runs of one configuration. It is *complete* if every write was acknowledged and reached all
 //! live replicas. One row `beats` another in a metric if all of its runs had a lower value.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, first_row_per_mode, reasons};
-use crate::lab::format::{listed, times};
+use super::{Attach, Question, first_row_per_mode};
+use crate::lab::format::listed;
 use crate::lab::plan::config::Consistency;
 use crate::lab::summary::criteria::{
     AVAILABILITY, MESSAGES_PER_WRITE, STALE_READ_SHARE, TIME_TO_ALL, WRITE_LATENCY,
 };
+use crate::lab::summary::difference::Difference;
 use crate::lab::summary::lists::Parameter;
-use crate::lab::summary::ranking::{beats, winner_and_loser};
+use crate::lab::summary::ranking::beats;
+use crate::lab::summary::reasons;
 use crate::lab::summary::row::Row;
 
 pub(super) const QUESTION: Question = Question {
@@ -50,16 +52,10 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     rows.sort_by_key(|row| !row.eager);
     let modes = Vec::from_iter(first_row_per_mode(&rows).into_iter().flatten());
     let (first, is_served) = (*modes.first()?, are_all_served_in_time(&modes));
-    let mut sentences = match modes[..] {
-        [eventual, strong] if has_time(eventual) && has_time(strong) => {
-            vec![describe_alone(eventual), describe_difference(strong, eventual)]
-        }
-        _ => modes
-            .iter()
-            .filter(|it| is_served || has_time(it))
-            .map(|it| describe_alone(it))
-            .collect(),
-    };
+    let mut sentences = describe_both(&modes).unwrap_or_else(|| {
+        let described = modes.iter().filter(|it| is_served || has_time(it));
+        described.map(|it| describe_alone(it)).collect()
+    });
     if sentences.len() < modes.len() {
         let per_mode = modes
             .iter()
@@ -68,13 +64,9 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
         sentences.push(format!("the share of clients served within 1 s was {shares}."));
         return Some(sentences);
     }
+    sentences.extend(reasons::of_other_causes(&modes));
     let rounds_alone = rows.iter().find(|it| it.runs[0].relies_on_rounds());
-    sentences.extend(rounds_alone.filter(|_| first.eager).map(|row| match row.complete {
-        true => {
-            format!("rounds alone took {}{}.", TIME_TO_ALL.formatted(row), reasons::of(row, None))
-        }
-        false => "rounds alone did not converge.".to_owned(),
-    }));
+    sentences.extend(rounds_alone.filter(|_| first.eager).map(|row| describe_rounds(row, first)));
     Some(sentences)
 }
 
@@ -87,39 +79,47 @@ fn are_all_served_in_time(rows: &[&Row]) -> bool {
     rows.iter().all(|row| AVAILABILITY.value(row) == Some(100.0))
 }
 
-fn describe_alone(row: &Row) -> String {
+/// Returns the start of a sentence with a row's time.
+fn describe_time(row: &Row) -> String {
     let means = if row.runs[0].relies_on_rounds() { "with rounds alone, " } else { "" };
-    let (mode, time) = (row.mode_name(), TIME_TO_ALL.formatted(row));
-    if has_time(row) {
-        format!("{means}{mode} mode reached all nodes in {time}{}.", reasons::of(row, None))
-    } else {
-        format!("{means}{mode} mode did not converge.")
-    }
+    let outcome = match has_time(row) {
+        true => format!("reached all nodes in {}", TIME_TO_ALL.formatted(row)),
+        false => "did not converge".to_owned(),
+    };
+    format!("{means}{} mode {outcome}", row.mode_name())
 }
 
-/// Says how long strong mode took beside eventual mode, why, and what it did about stale reads.
-fn describe_difference(strong: &Row, eventual: &Row) -> String {
-    let [strong_ms, eventual_ms] =
-        [strong, eventual].map(|it| TIME_TO_ALL.value(it).unwrap_or(0.0));
-    let time = TIME_TO_ALL.formatted(strong);
-    let (comparison, is_faster) = match winner_and_loser(TIME_TO_ALL, eventual, strong) {
-        Some([_, loser]) if loser.is_strong() => {
-            (format!("{} as long", times(strong_ms / eventual_ms)), false)
-        }
-        Some(_) => (format!("only {:.0} % as long", 100.0 * strong_ms / eventual_ms), true),
-        None => ("about as long".to_owned(), false),
-    };
+fn describe_alone(row: &Row) -> String {
+    format!("{}{}.", describe_time(row), reasons::of(row))
+}
+
+/// Gives the times of both modes with what strong mode did about stale reads, and then subtracts them.
+fn describe_both(modes: &[&Row]) -> Option<Vec<String>> {
+    let [eventual, strong] = *modes else { return None };
+    let difference = Difference::between(eventual, strong)?;
     let stale_reads = beats(STALE_READ_SHARE, strong, eventual).then(|| {
         let [fewer, more] = [strong, eventual].map(|it| STALE_READ_SHARE.formatted(it));
-        let but = if is_faster { "and" } else { "but" };
         match STALE_READ_SHARE.value(strong) {
-            Some(0.0) => format!(", {but} had no stale reads (eventual: {more})"),
-            _ => format!(", {but} had fewer stale reads ({fewer} against {more})"),
+            Some(0.0) => format!(" with no stale reads (eventual: {more})"),
+            _ => format!(" with fewer stale reads ({fewer} against {more})"),
         }
     });
-    format!(
-        "strong mode took {time}, {comparison}{}{}.",
-        reasons::of(strong, Some(eventual)),
+    let times = format!(
+        "{}, and strong mode in {}{}.",
+        describe_time(eventual),
+        TIME_TO_ALL.formatted(strong),
         stale_reads.unwrap_or_default()
-    )
+    );
+    Some(vec![times, difference.sentence(&format!("{} mode", difference.rows[1].mode_name()))])
+}
+
+/// Gives the time of rounds alone, and what they add to that of `pushes`.
+fn describe_rounds(rounds: &Row, pushes: &Row) -> String {
+    if !rounds.complete {
+        return "rounds alone did not converge.".to_owned();
+    }
+    let difference =
+        Difference::between(pushes, rounds).filter(|it| std::ptr::eq(it.rows[1], rounds));
+    let added = difference.and_then(|it| it.added_briefly()).map(|it| format!(", adding {it}"));
+    format!("rounds alone took {}{}.", TIME_TO_ALL.formatted(rounds), added.unwrap_or_default())
 }

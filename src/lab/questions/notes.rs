@@ -4,6 +4,7 @@
 use super::choice::Findings;
 use crate::lab::results::note::{Note, NoteKind};
 use crate::lab::summary::criteria::{Quantity, TIME_TO_ALL, Wait};
+use crate::lab::summary::difference::Difference;
 use crate::lab::summary::method;
 use crate::lab::summary::row::{Row, all_caveats};
 
@@ -52,8 +53,10 @@ impl Findings<'_> {
             let shortest = TIME_TO_ALL.value(row).map(|ms| CLOCK_ERROR_SHARE_MIN * ms);
             shortest.is_some() && row.clock_error_ms >= shortest
         };
+        let is_order_open =
+            Difference::of_modes(rows).is_some_and(|it| it.is_clear && it.certain_ms() <= 0.0);
         let clock_error_matters = shows(|it| it == TIME_TO_ALL.quantity)
-            && self.views[0].rows.iter().any(is_within_clock_error);
+            && (is_order_open || self.views[0].rows.iter().any(is_within_clock_error));
         if clock_error_matters { &mut relevant } else { &mut background }
             .extend(method::clock_error_note(rows));
         let mut notes = Notes::first_of(relevant);

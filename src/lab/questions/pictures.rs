@@ -3,14 +3,16 @@
 //! receiver.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, Study, reasons};
+use super::{Attach, Question, Study};
 use crate::lab::format::{bytes, listed, times};
 use crate::lab::results::statistics::Spread;
 use crate::lab::summary::criteria::Quantity::OtherTime;
 use crate::lab::summary::criteria::{
     BYTES_PER_WRITE, Metric, TIME_TO_ALL, TIME_TO_ALL_MAX, WRITE_LATENCY, metric,
 };
+use crate::lab::summary::difference::Difference;
 use crate::lab::summary::lists::{CLUSTER_SIZE, Parameter};
+use crate::lab::summary::reasons;
 use crate::lab::summary::row::Row;
 use crate::text::counted;
 
@@ -58,22 +60,7 @@ const ATTACHED: Study = Study {
         ..TOPIC
     },
     compared_parameters: &[Parameter::Mode],
-    answer: |rows| {
-        let size = bytes(rows[0].runs[0].value_bytes as f64);
-        let sentence = |(index, row): (usize, &&Row)| {
-            let (time, mode, suffix) =
-                (TIME_TO_ALL.formatted(row), row.mode_name(), row.incomplete_suffix());
-            let start = match index {
-                0 => format!("a picture of {size} was on all its replicas after"),
-                _ => "it took".to_owned(),
-            };
-            format!(
-                "{start} {time} in {mode} mode{suffix}{}.",
-                reasons::of(row, rows[..index].last().copied())
-            )
-        };
-        Some(rows.iter().enumerate().map(sentence).collect())
-    },
+    answer: attached_answer,
 };
 
 /// The time to send the value once, which is the lower limit for any protocol.
@@ -107,6 +94,28 @@ fn transmit_time(row: &Row, copies: usize) -> Spread {
     Spread::of(&Vec::from_iter(times))
 }
 
+/// Returns the time of each mode, and what it was spent on.
+fn attached_answer(rows: &[&Row]) -> Option<Vec<String>> {
+    let times = rows.iter().map(|row| {
+        format!(
+            "{} in {} mode{}",
+            TIME_TO_ALL.formatted(row),
+            row.mode_name(),
+            row.incomplete_suffix()
+        )
+    });
+    let mut sentences = vec![format!(
+        "a picture of {} was on all its replicas after {}{}.",
+        bytes(rows[0].runs[0].value_bytes as f64),
+        listed(times, "and"),
+        if let [row] = rows { reasons::of(row) } else { String::new() }
+    )];
+    let difference = Difference::of_modes(rows.iter().copied());
+    sentences.extend(difference.map(|it| it.sentence(&format!("{} mode", it.rows[1].mode_name()))));
+    sentences.extend(reasons::of_other_causes(rows));
+    Some(sentences)
+}
+
 /// Returns the sentences of the report's answer: the times of the smallest and the largest cluster that completed its
 /// writes, and the calculated times of the largest.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
@@ -121,7 +130,7 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let mut sentences = vec![format!(
         "a picture of {size} was on {}{}.",
         listed(time_phrases, "and"),
-        reasons::of(largest, None)
+        reasons::of(largest)
     )];
     if ONE_COPY_TIME.value(largest) > Some(0.0) {
         let time = TIME_TO_ALL.value(largest)?;

@@ -1,7 +1,7 @@
 //! `compare reads`: the cost of a read at each kind of node (`--read-at`) or in each mode, and whether it can be stale.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, reasons};
+use super::{Attach, Question};
 use crate::lab::format::{listed, short};
 use crate::lab::plan::config::Consistency;
 use crate::lab::plan::read_at::ReadAt;
@@ -10,6 +10,7 @@ use crate::lab::summary::criteria::{
     AVAILABILITY, MESSAGES_PER_OPERATION, READ_LATENCY, STALE_READ_SHARE, WRITE_LATENCY,
 };
 use crate::lab::summary::lists::Parameter;
+use crate::lab::summary::reasons;
 use crate::lab::summary::row::Row;
 
 pub(super) const QUESTION: Question = Question {
@@ -98,7 +99,11 @@ fn slow_places(rows: &[&Row]) -> Option<String> {
         let elsewhere = median(others.iter().map(|(_, ms)| **ms))
             .map(|ms| format!("; among the others, it waited {} ms {place}", short(ms)));
         (!slow.is_empty()).then(|| {
-            format!(", but {}{}", reasons::facts(causes, &[]), elsewhere.unwrap_or_default())
+            format!(
+                ", but that includes {}{}",
+                reasons::name_all(causes),
+                elsewhere.unwrap_or_default()
+            )
         })
     })
 }

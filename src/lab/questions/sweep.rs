@@ -9,6 +9,7 @@ use crate::lab::summary::criteria::{
     CATCH_UP_TIME, LONGEST_WAIT, MESSAGES_PER_OPERATION, Metric, READ_LATENCY, ROUNDS,
     RUMOR_MISSED_SHARE, STALE_READ_SHARE, TIME_TO_ALL, TIME_TO_ALL_P99,
 };
+use crate::lab::summary::difference::Difference;
 use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::ranking::{beats, format_against, format_both, ratio};
 use crate::lab::summary::row::{Row, split_by};
@@ -31,7 +32,8 @@ pub(super) fn answer(parameter: Parameter, rows: &[&Row]) -> Vec<String> {
             format!("the cluster {what} {first}, {conjunction} in {}.", counted(more, "other row"))
         }
     });
-    compare_extremes(parameter, rows).into_iter().chain(incomplete).collect()
+    let (extremes, reason) = compare_extremes(parameter, rows).unzip();
+    extremes.into_iter().chain(incomplete.or(reason.flatten())).collect()
 }
 
 /// Says how a metric changed from the first value of `parameter` to the last, in each mode.
@@ -96,8 +98,9 @@ fn value_phrase(parameter: Parameter, row: &Row) -> Option<String> {
     ))
 }
 
-/// Compares the complete rows with the lowest and the highest value of the metric.
-fn compare_extremes(parameter: Parameter, all: &[&Row]) -> Option<String> {
+/// Compares the complete rows with the lowest and the highest value of the metric. A second sentence says what makes
+/// the difference, if that is known.
+fn compare_extremes(parameter: Parameter, all: &[&Row]) -> Option<(String, Option<String>)> {
     let (metric, noun) = choose_metric(parameter, all);
     let complete = all.iter().filter(|it| it.complete);
     let mut rows = Vec::from_iter(
@@ -107,7 +110,10 @@ fn compare_extremes(parameter: Parameter, all: &[&Row]) -> Option<String> {
     let ((_, low_phrase, low), (_, high_phrase, high)) = (rows.first()?, rows.last()?);
     let low_text = format!("{} {low_phrase}", metric.formatted(low));
     let both = format!("{low_text} and {} {high_phrase}", metric.formatted(high));
-    Some(match ratio(metric, high, low).map(times) {
+    let reason = Difference::between(low, high)
+        .filter(|it| metric.quantity == TIME_TO_ALL.quantity && it.is_clear && !it.terms.is_empty())
+        .map(|it| it.sentence("the slower one"));
+    let comparison = match ratio(metric, high, low).map(times) {
         _ if rows.len() == 1 => format!("{noun} was {low_text}."),
         // A difference is clear only if the ranges of the runs do not overlap.
         _ if !beats(metric, low, high) => format!("{noun} showed no clear difference: {both}."),
@@ -116,7 +122,8 @@ fn compare_extremes(parameter: Parameter, all: &[&Row]) -> Option<String> {
             let figures = format_against(metric, high, low);
             format!("{noun} was {factor} as high {high_phrase} as {low_phrase} ({figures}).")
         }
-    })
+    };
+    Some((comparison, reason))
 }
 
 /// Chooses the metric that suits the kind of experiment, and returns it with its name in a sentence.

@@ -11,8 +11,9 @@ use super::choice::Findings;
 use super::throughput;
 use crate::lab::results::run::Run;
 use crate::lab::results::run::tests::sample_run;
-use crate::lab::summary::peak;
+use crate::lab::summary::ratios::Ratios;
 use crate::lab::summary::row::Row;
+use crate::lab::summary::{method, peak};
 
 /// Merges JSON objects. A later object's fields replace an earlier one's.
 fn merged(parts: &[&Value]) -> Value {
@@ -93,24 +94,140 @@ fn modes_names_the_faster_mode_and_what_it_costs() {
     };
     check(
         &[rows(10), vec![json!({"eager": false, "ms": 150, "messages_per_write": 1})]].concat(),
-        "Eventual mode reached all nodes in 10.0 ms. Strong mode took 30.0 ms, 3.0 times as long, but had no stale reads (eventual: \
-         80.0 %). Rounds alone took 150 ms.",
+        "Eventual mode reached all nodes in 10.0 ms, and strong mode in 30.0 ms with no stale reads (eventual: 80.0 %). \
+         Strong mode took 3.0 times as long. Rounds alone took 150 ms.",
     );
     check(
         &rows(60),
-        "Eventual mode reached all nodes in 60.0 ms. Strong mode took 30.0 ms, only 50 % as long, and had no stale reads (eventual: \
-         80.0 %).",
+        "Eventual mode reached all nodes in 60.0 ms, and strong mode in 30.0 ms with no stale reads (eventual: 80.0 %). \
+         Eventual mode took 2.0 times as long.",
     );
     check(
         &rows(30),
-        "Eventual mode reached all nodes in 30.0 ms. Strong mode took 30.0 ms, about as long, but had no stale reads \
-         (eventual: 80.0 %).",
+        "Eventual mode reached all nodes in 30.0 ms, and strong mode in 30.0 ms with no stale reads (eventual: 80.0 %). \
+         That is no clear difference.",
     );
     check(
         &[json!({}), strong(json!({"ms": 1, "acked": 150, "available_percent": 75}))],
         "Eventual mode reached all nodes in 10.0 ms. The share of clients served within 1 s was 100 % in eventual mode \
          and 75.0 % in strong mode. Over all runs in strong mode, 150 writes got no acknowledgement.",
     );
+}
+
+/// Describes a row by the `parts` of its account in ms, and by its causes: a kind, a peer, its time and its hidden time.
+fn accounted(hops: usize, parts: Value, causes: &[(&str, &str, f64, f64)]) -> Value {
+    let parts = parts.as_object().unwrap();
+    let ms: f64 = parts.values().filter_map(Value::as_f64).sum();
+    let median = parts.iter().map(|(part, ms)| json!({"part": part, "peers": [], "ms": ms}));
+    let causes = causes.iter().map(|&(kind, peer, own, hidden)| {
+        json!({"kind": kind, "peers": [peer], "value": 1, "slows_median": own + hidden >= ms / 5.0, "ms": own, "hidden_ms": hidden})
+    });
+    let (causes, minor): (Vec<_>, Vec<_>) = causes.partition(|it| it["slows_median"] == true);
+    let account = json!({"median": Vec::from_iter(median), "hops": hops, "causes": causes, "minor_causes": minor});
+    json!({"ms": ms, "explanation": {"account": account}})
+}
+
+fn far_eve() -> Value {
+    accounted(1, json!({"distance": 11}), &[("distance", "eve", 10.0, 0.0)])
+}
+
+fn far_eve_with_syncs(ms: f64) -> Value {
+    accounted(3, json!({"distance": 12, "disk": ms}), &[("distance", "eve", 10.0, 0.0)])
+}
+
+fn grouped(rows: &[Value]) -> Vec<Row> {
+    let runs = noisy_runs(0, &json!(sample_run(0, 1)), rows);
+    Row::group(&serde_json::from_value::<Vec<Run>>(runs.into()).unwrap())
+}
+
+#[test]
+fn modes_says_what_both_pay_and_what_makes_the_difference() {
+    let narrow = |distance, port| {
+        [("distance", "eve", distance, 10.0 - distance), ("receiving", "dan", port, 0.0)]
+    };
+    for (row, ms, reason) in [
+        (
+            far_eve_with_syncs(7.0),
+            "19.0",
+            "Both pay 10.0 ms for eve's distance; strong mode adds 7.0 ms for disk syncs and 1.0 ms for 2 more messages.",
+        ),
+        // Eve is too small a share of strong mode's time to be its cause, and yet both pay for her.
+        (
+            far_eve_with_syncs(70.0),
+            "82.0",
+            "Both pay 10.0 ms for eve's distance; strong mode adds 70.0 ms for disk syncs and 1.0 ms for 2 more messages.",
+        ),
+        (
+            accounted(1, json!({"distance": 11.1}), &[("distance", "eve", 10.1, 0.0)]),
+            "11.1",
+            "That is no clear difference: both pay 10.0 ms for eve's distance.",
+        ),
+        (
+            accounted(1, json!({"distance": 1, "unaccounted": 4}), &[]),
+            "5.00",
+            "Both pay 1.00 ms for the distance of one message; eventual mode adds 10.0 ms for eve's distance, minus 4.0 ms \
+             not accounted for.",
+        ),
+        // Without dan's port, strong mode would still wait for eve.
+        (
+            accounted(1, json!({"distance": 1, "port": 15}), &narrow(0.0, 15.0)),
+            "16.0",
+            "Both pay 10.0 ms for dan's narrow downlink and eve's distance; strong mode adds 5.0 ms for dan's narrow \
+             downlink and eve's distance.",
+        ),
+        (
+            accounted(
+                1,
+                json!({"distance": 11, "disk": 4, "unclear": 3, "batch": 2, "resend": 1, "port": 1}),
+                &[],
+            ),
+            "22.0",
+            "Strong mode adds 10.0 ms for distance, 4.0 ms for disk syncs and 7.0 ms for other parts, minus 10.0 ms for \
+             eve's distance.",
+        ),
+    ] {
+        let times =
+            format!("Eventual mode reached all nodes in 11.0 ms, and strong mode in {ms} ms.");
+        check(&[far_eve(), strong(row)], &format!("{times} {reason}"));
+    }
+}
+
+#[test]
+fn strategies_and_baselines_are_subtracted_like_modes() {
+    let rounds =
+        accounted(1, json!({"distance": 11, "round": 90}), &[("distance", "eve", 10.0, 0.0)]);
+    check(
+        &[far_eve(), merged(&[&rounds, &json!({"eager": false, "interval_ms": 100})])],
+        "Eventual mode reached all nodes in 11.0 ms, of which 10.0 ms for eve's distance and 1.0 ms for the distance of one \
+         message. Rounds alone took 101 ms, adding 90 ms for the next round (every 100 ms).",
+    );
+    let [a, b] = [2.0, 7.0].map(|ms| grouped(&[strong(far_eve_with_syncs(ms))]));
+    for (ratios, words) in [
+        (
+            Ratios::new(&a, &b),
+            "from 14.0 to 19.0 ms: both pay 10.0 ms for eve's distance; B adds 5.0 ms for disk syncs.",
+        ),
+        (
+            Ratios::new(&b, &a),
+            "from 19.0 to 14.0 ms: both pay 10.0 ms for eve's distance; A adds 5.0 ms for disk syncs.",
+        ),
+    ] {
+        assert!(ratios.text().contains(words), "{}", ratios.text());
+    }
+    assert!(Ratios::new(&a, &a).reasons.is_empty());
+}
+
+#[test]
+fn the_note_on_clocks_says_what_is_certain() {
+    for (error_ms, words) in [
+        (0.5, "and that strong mode took at least 7.00 ms longer."),
+        (4.5, "but not which mode reached all nodes first."),
+    ] {
+        let rows = [far_eve(), strong(far_eve_with_syncs(7.0))];
+        let rows = grouped(&rows.map(|it| merged(&[&it, &json!({"clock_error_ms": error_ms})])));
+        let note = method::clock_error_note(&rows).unwrap();
+        assert!(note.ends_with(words), "{note}");
+    }
 }
 
 /// `clocks` needs rows with two clocks, and `voters` needs crashed nodes. Without them, the first report compares the
@@ -362,7 +479,7 @@ fn a_named_question_compares_the_ends_of_a_typed_list() {
     check_named(
         Some("modes"),
         modes.as_flattened(),
-        "On wan, eventual mode reached all nodes in 40.0 ms. Strong mode took 160 ms, 4.0 times as long. From lan to wan, the time to \
+        "On wan, eventual mode reached all nodes in 40.0 ms, and strong mode in 160 ms. Strong mode took 4.0 times as long. From lan to wan, the time to \
          reach all nodes went from 1.00 to 40.0 ms in eventual mode and from 4.00 to 160 ms in strong mode.",
     );
     let answer = |name, rows: &[Value]| {

@@ -7,17 +7,30 @@
 use crate::lab::format::{bytes, listed, number, plain, short};
 use crate::lab::results::measures::Measures;
 use crate::lab::results::run::Run;
+use crate::lab::summary::difference::Difference;
 use crate::lab::summary::row::{Row, split_by};
 use crate::lab::summary::sweep::Swept;
 use crate::protocol::model::config::Durability;
 use crate::text::{counted, printable};
 
-/// Returns a note on the error of times between machines, if a running cluster (`--attach`) was measured.
+/// Returns a note on the error of times between machines, and on what it leaves certain, if a running cluster
+/// (`--attach`) was measured.
 pub(in crate::lab) fn clock_error_note(rows: &[Row]) -> Option<String> {
     let bound = rows.iter().filter_map(|row| row.clock_error_ms).reduce(f64::max)?;
+    let order =
+        Difference::of_modes(rows).filter(|it| it.is_clear).map(|it| match it.certain_ms() {
+            ..=0.0 => ", but not which mode reached all nodes first".to_owned(),
+            ms => format!(
+                ", and that {} mode took at least {} ms longer",
+                it.rows[1].mode_name(),
+                short(ms)
+            ),
+        });
     Some(format!(
-        "The peers share no clock: times between them have an error bound of {} ms.",
-        short(bound)
+        "The peers share no clock: times between them have an error bound of {} ms. That leaves certain the \
+         writers' waits and the disk syncs{}.",
+        short(bound),
+        order.unwrap_or_default()
     ))
 }
 

@@ -1,9 +1,10 @@
 //! Groups the runs of `compare` into rows, one per configuration, and evaluates them: metrics, caveats, `--fail-if`
-//! thresholds and ratios to a baseline.
+//! thresholds, ratios to a baseline, and what makes the difference between two rows.
 
 pub(crate) mod baseline;
 mod comparability;
 pub(super) mod criteria;
+pub(super) mod difference;
 pub(super) mod distributions;
 pub(crate) mod lecture;
 pub(super) mod lists;
@@ -13,6 +14,7 @@ pub(super) mod panel;
 pub(crate) mod peak;
 pub(super) mod ranking;
 pub(crate) mod ratios;
+pub(super) mod reasons;
 pub(crate) mod row;
 pub(crate) mod saved;
 pub(super) mod sweep;

@@ -14,6 +14,8 @@ use crate::lab::summary::criteria::{
     BYTES_PER_WRITE, CATCH_UP_BYTES, CATCH_UP_TIME, Metric, TIME_TO_ALL, TIME_TO_ALL_P99,
     WRITE_LATENCY,
 };
+use crate::lab::summary::difference::Difference;
+use crate::lab::summary::ranking::format_both;
 use crate::lab::summary::row::Row;
 use crate::lab::summary::{comparability, older};
 use crate::lab::table;
@@ -51,6 +53,20 @@ impl Pair<'_> {
         }
     }
 
+    /// Says what makes the difference in the time to all nodes, if there is a clear one and both rows have an account.
+    /// `names` are those of the earlier and the current report.
+    pub(in crate::lab) fn reason(self, names: [&str; 2]) -> Option<String> {
+        let difference = Difference::between(self.before, self.now)
+            .filter(|it| self.is_complete() && it.is_clear && !it.terms.is_empty())?;
+        let slower = names[usize::from(std::ptr::eq(difference.rows[1], self.now))];
+        Some(format!(
+            "With {}, the time to all nodes went from {}: {}",
+            self.now.name(),
+            format_both(TIME_TO_ALL, self.before, "to", self.now),
+            difference.sentence(slower)
+        ))
+    }
+
     pub(in crate::lab) fn is_complete(self) -> bool {
         self.now.complete && self.before.complete
     }
@@ -66,6 +82,8 @@ pub(crate) struct Ratios {
     pub(in crate::lab) columns: &'static [Metric],
     /// A row's name, and a cell for each column.
     pub(in crate::lab) lines: Vec<Vec<String>>,
+    /// A sentence on each configuration whose time to all nodes differs.
+    pub(in crate::lab) reasons: Vec<String>,
     notes: BTreeSet<String>,
 }
 
@@ -97,7 +115,7 @@ impl Ratios {
                     == match_key(other, normalize(&other.conditions))
                 && axes.iter().all(|axis| one.swept_value(**axis) == other.swept_value(**axis))
         };
-        let mut notes = BTreeSet::new();
+        let (mut notes, mut reasons) = (BTreeSet::new(), Vec::new());
         let line = |row: &Row| {
             let find = |normalize| a.iter().find(|it| is_match(it, row, normalize));
             let earlier = find(Conditions::clone).or_else(|| find(older::ambiguous_form))?;
@@ -110,6 +128,7 @@ impl Ratios {
             );
             let pair = Pair { now: row, before: earlier };
             notes.extend(pair.notes());
+            reasons.extend(pair.reason(["A", "B"]));
             Some(
                 [name]
                     .into_iter()
@@ -118,7 +137,7 @@ impl Ratios {
             )
         };
         let lines = b.iter().filter_map(line).collect();
-        Self { columns, lines, notes }
+        Self { columns, lines, reasons, notes }
     }
 
     /// Returns the text below the table: how to read it, and the caveats.
@@ -135,12 +154,13 @@ impl Ratios {
         let names: Vec<_> =
             [""].into_iter().chain(self.columns.iter().map(|it| it.title)).collect();
         format!(
-            "How does B differ from A?\n{}\n{}\n",
+            "How does B differ from A?\n{}\n{}{}\n",
             if self.lines.is_empty() {
                 String::new()
             } else {
                 table::fitted(&names, &self.lines, 1, None)
             },
+            String::from_iter(self.reasons.iter().map(|it| format!("{it}\n"))),
             self.note()
         )
     }

@@ -18,7 +18,7 @@ use crate::lab::plan::config::{Consistency, ConsistencyChoice, GossipMethod, Spr
 use crate::lab::plan::point::Conditions;
 use crate::lab::plan::shape::Shape;
 use crate::lab::results::convergence;
-use crate::lab::results::explanation::Explanation;
+use crate::lab::results::explanation::{Account, Explanation};
 use crate::lab::results::footprint::Footprint;
 use crate::lab::results::inversions::Inversions;
 use crate::lab::results::measures::Measures;
@@ -147,6 +147,10 @@ impl Row {
             Some((difference, run.explanation.as_ref()?))
         });
         Some(explained.min_by(|one, other| one.0.total_cmp(&other.0))?.1)
+    }
+
+    pub(in crate::lab) fn account(&self) -> Option<&Account> {
+        self.explanation()?.account.as_ref()
     }
 
     /// Whether the keys are divided among shards.

@@ -19,7 +19,7 @@ fn redrawn(report: &Value) -> (String, String) {
     let json = file(&folder, "a.json", &report.to_string(), 0o600);
     let text = succeed(quorumor().args(["report", &json]));
     let page = std::fs::read_to_string(folder.path().join("a.html")).unwrap();
-    (Vec::from_iter(text.split_whitespace()).join(" "), page)
+    (Vec::from_iter(text.split_whitespace()).join(" "), page.replace("&#39;", "'"))
 }
 
 /// Simulates five nodes on a LAN, to whose profile `planted` is added.
@@ -69,7 +69,7 @@ fn a_strong_write_goes_through_the_primary_and_an_eventual_one_waits_for_no_peer
         assert_eq!(Vec::from_iter(by_rounds), ["delta", "digest"]);
 
         let (text, page) = redrawn(&report);
-        assert!(text.contains("through its primary n"), "{text}");
+        assert!(text.contains("strong mode adds "), "{text}");
         let picture = page.split("<figure>").nth(1).unwrap().split("</figure>").next().unwrap();
         for word in ["Eventual", "Rounds only", "(primary)", "to primary", "votes", "digest"] {
             assert!(picture.contains(word), "{word}");
@@ -123,24 +123,28 @@ fn a_fault_s_answer_names_the_voters_and_the_refusals_that_it_draws() {
 fn a_planted_cause_is_named_with_its_peer() {
     let large = "--values 4kb --rate 10";
     for (planted, flags, words) in [
-        ("link = [{ from = 1, to = 3, latency = '10ms' }]", "", "the link between n2 and n4 takes"),
-        ("link = [{ from = 0, to = 4, latency = '20ms' }]", "", "primary n1 and n5 takes"),
-        ("link = [{ from = 0, to = '*', latency = '10ms' }]", "", "primary n1 is "),
-        ("link = [{ from = 0, to = '*', latency = '20ms' }]", "", "primary n1 is "),
-        ("link = [{ from = '0-2', to = '3-4', latency = '20ms' }]", "", "because n4 and n5 are "),
-        ("ports.4 = '1 Mbit/s'", "", "because n5 sends through a narrow port"),
-        ("", "--loss 20%", "because the links lose "),
-        ("link = [{ from = '3-4', to = '*', latency = '4ms' }]", "", "because n4 and n5 are "),
-        ("ports.3 = '2 Mbit/s'", large, "because n4 sends through a narrow port"),
-        ("downlinks.2 = '4 Mbit/s'", large, "because n3 receives through a narrow port"),
-        ("link = [{ from = 3, to = '*', loss = '10%' }]", "", "because n4 loses "),
-        ("", "--interval 2s --deadline 1m", "waiting for rounds, which come every 2000 ms"),
+        ("link = [{ from = 1, to = 3, latency = '10ms' }]", "", "the long link between n2 and n4"),
+        ("link = [{ from = 0, to = 4, latency = '20ms' }]", "", "n1 and n5"),
+        ("link = [{ from = 0, to = '*', latency = '10ms' }]", "", "primary n1's distance"),
+        ("link = [{ from = 0, to = '*', latency = '20ms' }]", "", "primary n1's distance"),
+        (
+            "link = [{ from = '0-2', to = '3-4', latency = '20ms' }]",
+            "",
+            "the distance of n4 and n5",
+        ),
+        ("ports.4 = '1 Mbit/s'", "", "n5's narrow uplink"),
+        ("", "--loss 20%", "for lost packets"),
+        ("link = [{ from = '3-4', to = '*', latency = '4ms' }]", "", "the distance of n4 and n5"),
+        ("ports.3 = '2 Mbit/s'", large, "n4's narrow uplink"),
+        ("downlinks.2 = '4 Mbit/s'", large, "n3's narrow downlink"),
+        ("link = [{ from = 3, to = '*', loss = '10%' }]", "", "n4's lost packets"),
+        ("", "--interval 2s --deadline 1m", "for the next round (every 2000 ms)"),
     ] {
         for seed in 1..=5 {
             let report = compare_on(planted, &format!("modes --seed {seed} {flags}"));
             let (text, page) = redrawn(&report);
             let has_narrow_port = planted.contains("bit/s");
-            assert_eq!(text.contains("narrow port"), has_narrow_port, "seed {seed}: {text}");
+            assert_eq!(text.contains("narrow "), has_narrow_port, "seed {seed}: {text}");
             assert!(text.contains(words) && page.contains(words), "seed {seed}, {planted}: {text}");
         }
     }
@@ -150,23 +154,15 @@ fn a_planted_cause_is_named_with_its_peer() {
 fn the_answer_names_the_mechanism_or_the_port_and_both_times() {
     let narrow_uplink = "ports.1 = '1 Mbit/s'";
     for (planted, flags, words) in [
-        (
-            "port = '20 Mbit/s'",
-            "modes --values 7kb --rate 10",
-            "the writer's port sends 4 copies in turn",
-        ),
-        ("port = '20 Mbit/s'", "modes --values 1mb --rate 1 --writes 10", "waiting for ports"),
+        ("port = '20 Mbit/s'", "modes --values 7kb --rate 10", "sending 4 copies in turn"),
+        ("port = '20 Mbit/s'", "modes --values 1mb --rate 1 --writes 10", "for waits at ports"),
         (
             narrow_uplink,
             "modes --values 100kb --rate 2 --writes 20 --deadline 5m",
-            "because n2 sends through a narrow port",
+            "n2's narrow uplink",
         ),
-        (narrow_uplink, "modes --values 2kb", "because n2 sends through a narrow port"),
-        (
-            narrow_uplink,
-            "modes --values 7kb --deadline 5m",
-            "because n2 sends through a narrow port",
-        ),
+        (narrow_uplink, "modes --values 2kb", "n2's narrow uplink"),
+        (narrow_uplink, "modes --values 7kb --deadline 5m", "n2's narrow uplink"),
         (
             "link = [{ from = 4, to = '*', latency = '20ms' }]",
             "modes --shards 4 --replicas 5",
@@ -183,7 +179,10 @@ fn the_answer_names_the_mechanism_or_the_port_and_both_times() {
         }
         if !flags.contains("--shards") {
             let (text, page) = redrawn(&report);
-            assert!(text.contains(words) && text.contains(" as long"), "{flags}: {text}");
+            assert!(
+                text.contains(words) && text.contains("and strong mode in "),
+                "{flags}: {text}"
+            );
             assert!(
                 page.contains("Where the time goes") && page.contains("Who is slow"),
                 "{flags}"
@@ -204,12 +203,11 @@ fn the_sentence_and_the_picture_come_from_the_run_of_the_table() {
         }
         if run["run"] == 0 {
             run["converge_from_issue_ms"]["p50"] = (10.0 * median).into();
-            run["explanation"]["account"]["causes"] =
-                json!([{ "kind": "disk", "peers": ["other"], "value": 1.0, "slows_median": true }]);
+            run["explanation"]["account"]["causes"] = json!([{ "kind": "disk", "peers": ["other"], "value": 1.0, "slows_median": true, "ms": 9.0 }]);
         }
     }
     let (text, page) = redrawn(&report);
-    assert!(text.contains("because n5 is 20") && !page.contains("ms at other"), "{text}");
+    assert!(text.contains("ms for n5's distance") && !page.contains("other's"), "{text}");
 }
 
 #[test]
@@ -234,14 +232,17 @@ fn other_writes_change_neither_the_primary_nor_the_picture() {
 fn a_transfer_is_not_called_one_message() {
     let flags = "modes --simulate --profiles wan --values 1mb --rate 0.2 --writes 3";
     let (text, page) = redrawn(&compare(&format!("{flags} --strategies eager+push-pull")));
-    assert!(text.contains("mostly the round trips of a transfer"), "{text}");
+    assert!(text.contains("for the round trips of a transfer"), "{text}");
     assert!(page.contains("Where the time goes. Simulated."));
 }
 
 #[test]
 fn a_role_is_not_blamed_for_the_laptops_that_have_it() {
     let (text, _) = redrawn(&compare("reads --simulate --profiles office"));
-    assert!(text.contains("but n4, n5 and n6 are ") && text.contains("it waited 0.5"), "{text}");
+    assert!(
+        text.contains("includes the distance of n4, n5 and n6") && text.contains("it waited 0.5"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -249,9 +250,13 @@ fn a_report_from_before_accounts_keeps_its_cause() {
     let mut report = compare_on("link = [{ from = 4, to = '*', latency = '20ms' }]", "modes");
     for run in report["runs"].as_array_mut().unwrap() {
         run["explanation"].as_object_mut().unwrap().remove("account").unwrap();
+        run["explanation"]["cause"].as_object_mut().map(|it| it.remove("ms"));
     }
     let (text, page) = redrawn(&report);
-    assert!(text.contains("because n5 is 20") && !page.contains("Where the time goes"), "{text}");
+    assert!(
+        text.contains("slowed by n5's distance") && !page.contains("Where the time goes"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -350,7 +355,7 @@ fn a_typed_list_of_modes_is_in_the_answer() {
 #[test]
 fn a_typed_list_of_sizes_pushes_neither_a_mode_nor_a_loss_out_of_the_answer() {
     for (question, words) in [
-        ("modes", "Strong mode took"),
+        ("modes", "and strong mode in"),
         ("partition", "ventual mode discarded"),
         ("failover", "With rounds alone, losing"),
     ] {
@@ -379,9 +384,9 @@ fn a_medium_that_no_node_uses_is_never_full() {
 fn a_measured_profile_keeps_its_names_and_gets_no_invented_member() {
     let planted = "groups = { ada = 0, bob = 1, cyd = 2, lap1 = 3, lap2 = 4, wired = ['0-2', '5-'] }\n\
         ports.wired = '100 Mbit/s'\nlink = [{ from = ['lap1', 'lap2'], to = '*', latency = '4ms' }]";
-    let (text, _) = redrawn(&compare_on(planted, "modes --writes 100"));
-    assert!(text.contains("because lap1 and lap2 are") && !text.contains("node 5"), "{text}");
-    assert!(text.contains("its primary ada"), "{text}");
+    let (text, page) = redrawn(&compare_on(planted, "modes --writes 100"));
+    assert!(text.contains("the distance of lap1 and lap2") && !text.contains("node 5"), "{text}");
+    assert!(page.contains("ada") && page.contains("What makes the difference"), "{text}");
     let sizes = column(&compare_on(planted, "reads --writes 100"), "/nodes");
     assert!(sizes.iter().all(|nodes| *nodes == 5.0), "{sizes:?}");
 }

@@ -24,7 +24,7 @@ fn the_simulated_lecture_makes_its_points_and_is_redrawn_from_its_json() {
     let sections = Vec::from_iter(page.split("<h2>").skip(1));
     let points = [
         "5 failures when replicated, none when partitioned and 2 with both",
-        "as long, through its primary n1",
+        "more messages",
         "That growth is logarithmic",
         "and lost none",
         "Hybrid clocks followed real time better",

@@ -162,10 +162,10 @@ fn a_profile_that_a_release_has_saved_gives_its_released_times() {
 #[test]
 fn released_recordings_timelines_and_plain_clients_are_drawn() {
     for (name, texts) in [
-        ("compare-0.10.0-modes.json", ["One write", "because n4 is"]),
+        ("compare-0.10.0-modes.json", ["One write", "slowed by n4"]),
         ("compare-0.10.0-partition.json", ["<svg", "refused"]),
         ("peak-0.10.0-plain.json", ["<svg", "plain"]),
-        ("compare-0.11.0-modes.json", ["Where the time goes", "because n4 is"]),
+        ("compare-0.11.0-modes.json", ["Where the time goes", "slowed by n4"]),
         ("compare-0.11.0-partition.json", ["<svg", "refused"]),
         ("peak-0.11.0-plain.json", ["<svg", "plain"]),
     ] {

@@ -1,4 +1,5 @@
-//! What an attached comparison blames on five machines: the one cause that was planted, and otherwise no peer.
+//! What an attached comparison blames on five machines: the one cause that was planted, and otherwise no peer. Where both
+//! modes are compared, the cause is then taken away, which must save about what the answer has stated.
 
 #![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
 
@@ -11,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::World;
 use super::attach::{NAMES, cluster, compare, plain, report};
-use crate::common::{HungDisk, eventually, succeed};
+use crate::amounts::Answer;
+use crate::common::{HungDisk, eventually, finish, succeed};
 
 const SHORT: &str = "7402 --runs 1";
 const NARROW: &str = "root tbf rate 2mbit burst 3k latency 200ms";
@@ -50,10 +52,45 @@ fn names(world: &World, flags: &str, kind: &str, peer: &str) -> bool {
 /// A cluster with a planted cause. Each call measures it, and returns whether the answer named the cause.
 type Trial = Box<dyn Fn() -> bool>;
 
-fn far_peer() -> Trial {
-    let world = cluster(5, |world, name| world.start(name, "secret", &["--allow-faults"]));
-    succeed(world.quorumor("ada").args(["link", "set", "dan", "--latency", "10ms"]));
-    Box::new(move || names(&world, "--writes 40 --rate 20", "distance", "dan"))
+/// Compares both modes. The answer may blame no peer but dan, and that only for `kind`.
+fn subtract(world: &World, flags: &str, kind: &str) -> Answer {
+    let flags = format!("{SHORT} --short --consistency eventual,strong {flags}");
+    let done = finish(&mut compare(world, "ada", &flags));
+    assert!(done.status.success(), "{}", done.stderr);
+    let answer = Answer::read(&done.stderr);
+    eprintln!("{}", answer.text);
+    let report: Value = serde_json::from_str(&done.stdout).unwrap();
+    for run in report["runs"].as_array().unwrap() {
+        let causes = run["explanation"]["account"]["causes"].as_array().unwrap();
+        assert!(
+            causes.iter().all(|it| it["kind"] == kind && it["peers"] == json!(["dan"])),
+            "{causes:?}"
+        );
+    }
+    answer
+}
+
+/// Returns the amount that is stated for `words`.
+#[track_caller]
+fn stated(amounts: &[(f64, String)], words: &str) -> f64 {
+    amounts
+        .iter()
+        .find(|it| it.1.contains(words))
+        .unwrap_or_else(|| panic!("no {words}: {amounts:?}"))
+        .0
+}
+
+/// Real runs differ from each other, so a removal must save between half and twice the stated amount.
+#[track_caller]
+fn assert_saves(saved_ms: f64, stated_ms: f64) {
+    assert!((0.5..=2.0).contains(&(saved_ms / stated_ms)), "{saved_ms} of {stated_ms} ms");
+}
+
+/// Checks what both modes are said to pay for `words` against the times without that.
+#[track_caller]
+fn assert_both_pay(with: &Answer, words: &str, without: &Answer) {
+    let saved = [0, 1].map(|mode| with.ms[mode] - without.ms[mode]);
+    assert_saves(saved[0].min(saved[1]), stated(&with.paid, words));
 }
 
 fn narrow(machine: &str, device: &str) -> World {
@@ -66,11 +103,6 @@ fn narrow(machine: &str, device: &str) -> World {
 fn narrow_uplink() -> Trial {
     let world = narrow("dan", "eth0");
     Box::new(move || names(&world, "--values 4kb --writes 40 --rate 15", "sending", "dan"))
-}
-
-fn narrow_downlink() -> Trial {
-    let world = narrow("switch", "dan-0");
-    Box::new(move || names(&world, "--values 7kb --writes 40 --rate 15", "receiving", "dan"))
 }
 
 /// The loss shows only in the p99, which needs enough writes to be more than the slowest one.
@@ -92,20 +124,8 @@ fn slow_disk() -> Trial {
         let _disk = HungDisk::delaying(world.process(slow), Duration::from_millis(40));
         let is_named = names(&world, "--writes 100 --rate 50 --html ours.html", "disk", slow);
         let page = fs::read_to_string(world.folder.path().join("ours.html")).unwrap();
-        is_named && page.contains("because a disk sync takes") && page.contains("\ndisk sync\n")
+        is_named && page.contains("s slow disk") && page.contains("\ndisk sync\n")
     })
-}
-
-/// It runs for about 2 ms of every 20.
-fn starved_peer() -> Trial {
-    const STARVE: &str = "import os, signal, sys, time
-while True:
-    os.kill(int(sys.argv[1]), signal.SIGSTOP); time.sleep(0.018)
-    os.kill(int(sys.argv[1]), signal.SIGCONT); time.sleep(0.002)";
-    let mut world = cluster(5, plain);
-    let process = world.process("dan").to_string();
-    world.spawn("starver", Command::new("python3").args(["-c", STARVE, &process]));
-    Box::new(move || names(&world, "--writes 40 --rate 20", "processor", "dan"))
 }
 
 /// Four answers of five must name the cause.
@@ -115,8 +135,22 @@ fn is_named(trial: &Trial) {
 }
 
 #[test]
-fn a_far_peer_is_named() {
-    is_named(&far_peer());
+fn both_modes_pay_for_a_far_peer_and_strong_mode_adds_slow_disks() {
+    const LOAD: &str = "--writes 30 --rate 15";
+    let world = cluster(5, |world, name| world.start(name, "secret", &["--allow-faults"]));
+    succeed(world.quorumor("ada").args(["link", "set", "dan", "--latency", "20ms"]));
+    let disks = NAMES.map(|it| HungDisk::delaying(world.process(it), Duration::from_millis(15)));
+    let with_both = subtract(&world, LOAD, "distance");
+    drop(disks);
+    let far = subtract(&world, LOAD, "distance");
+    assert_saves(
+        with_both.difference() - far.difference(),
+        stated(&with_both.added, "for disk syncs"),
+    );
+    succeed(world.quorumor("ada").args(["link", "heal"]));
+    let plain = subtract(&world, LOAD, "nothing");
+    assert_both_pay(&far, "dan's distance", &plain);
+    assert_saves(far.ms[0] - plain.ms[0], stated(&with_both.paid, "dan's distance"));
 }
 
 #[test]
@@ -125,8 +159,12 @@ fn a_narrow_uplink_is_named() {
 }
 
 #[test]
-fn a_narrow_downlink_is_named() {
-    is_named(&narrow_downlink());
+fn both_modes_pay_for_a_narrow_downlink() {
+    const LOAD: &str = "--values 7kb --writes 40 --rate 15";
+    let world = narrow("switch", "dan-0");
+    let with = subtract(&world, LOAD, "receiving");
+    succeed(world.on("switch", Path::new("tc")).args("qdisc del dev dan-0 root".split(' ')));
+    assert_both_pay(&with, "dan's narrow downlink", &subtract(&world, LOAD, "nothing"));
 }
 
 #[test]
@@ -139,9 +177,21 @@ fn a_slow_disk_at_the_primary_is_named_and_syncs_are_drawn() {
     is_named(&slow_disk());
 }
 
+/// It runs for about 4 ms of every 40.
 #[test]
-fn a_starved_peer_is_named() {
-    is_named(&starved_peer());
+fn both_modes_pay_for_a_starved_peer() {
+    const LOAD: &str = "--writes 40 --rate 20";
+    const STARVE: &str = "import os, signal, sys, time
+while not os.path.exists(sys.argv[2]):
+    os.kill(int(sys.argv[1]), signal.SIGSTOP); time.sleep(0.036)
+    os.kill(int(sys.argv[1]), signal.SIGCONT); time.sleep(0.004)";
+    let mut world = cluster(5, plain);
+    let (process, end) = (world.process("dan").to_string(), world.folder.path().join("end"));
+    world.spawn("starver", Command::new("python3").args(["-c", STARVE, &process]).arg(&end));
+    let with = subtract(&world, LOAD, "processor");
+    fs::write(end, "").unwrap();
+    world.await_end("starver");
+    assert_both_pay(&with, "dan's busy processor", &subtract(&world, LOAD, "nothing"));
 }
 
 #[test]

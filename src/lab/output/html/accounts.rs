@@ -1,10 +1,11 @@
-//! Shows where a write's time went: a bar of its parts for each row, and a grid of writers by receivers. The template
-//! `accounts.html` renders both.
+//! Shows where a write's time went: a bar of its parts for each row, a table that subtracts the modes, and a grid of
+//! writers by receivers. The template `accounts.html` renders them.
 
 use super::axis::shortened;
-use crate::lab::format::short;
+use crate::lab::format::{places_of, short};
 use crate::lab::results::explanation::{Account, Part};
 use crate::lab::summary::criteria::TIME_TO_ALL;
+use crate::lab::summary::difference::Difference;
 use crate::lab::summary::row::Row;
 
 /// The most peers in a grid. Of a larger cluster it has the slowest, and the fastest for comparison.
@@ -30,6 +31,14 @@ pub(super) struct PartView {
     pub(super) width: f64,
 }
 
+/// The terms of both modes, the faster one first. A line has a cell for each mode, and one for their difference.
+pub(super) struct Subtraction {
+    pub(super) labels: [String; 2],
+    pub(super) lines: Vec<(String, [String; 3])>,
+    pub(super) totals: [String; 3],
+    pub(super) is_clear: bool,
+}
+
 pub(super) struct Grid {
     pub(super) names: Vec<String>,
     /// Each cell's text, and its shade from 0 to 1.
@@ -48,10 +57,8 @@ impl AccountView {
             rows.iter().filter(|it| !is_by_rounds(it.0)).filter_map(|it| TIME_TO_ALL.value(it.0));
         let longest_ms = times.filter(|it| it.is_finite()).fold(f64::MIN_POSITIVE, f64::max);
         let view = |(row, label): &(&Row, String)| {
-            let (account, ms) = (
-                row.explanation()?.account.as_ref()?,
-                TIME_TO_ALL.value(row).filter(|it| it.is_finite())?,
-            );
+            let (account, ms) =
+                (row.account()?, TIME_TO_ALL.value(row).filter(|it| it.is_finite())?);
             let width = if is_by_rounds(row) { 100.0 } else { 100.0 * ms / longest_ms };
             let listed = account.fractions().filter(|(_, it)| *it >= LISTED_FRACTION_MIN);
             let parts = listed.map(|(part, fraction): (Part, _)| PartView {
@@ -68,6 +75,29 @@ impl AccountView {
             })
         };
         rows.iter().filter_map(view).collect()
+    }
+}
+
+impl Subtraction {
+    pub(super) fn of(rows: &[(&Row, String)]) -> Option<Self> {
+        let difference =
+            Difference::of_modes(rows.iter().map(|it| it.0)).filter(|it| !it.terms.is_empty())?;
+        let places = places_of(difference.ms[1]);
+        let unit = 10_f64.powi(-(places as i32));
+        let cells = |ms: [f64; 2]| {
+            let [faster, slower] = ms.map(|it| (it / unit).round() * unit);
+            let added = format!("{:+.places$}", slower - faster);
+            let added = if slower == faster { "0".to_owned() } else { added };
+            [format!("{faster:.places$}"), format!("{slower:.places$}"), added]
+        };
+        let shown = difference.terms.iter().filter(|it| it.ms.iter().any(|ms| *ms >= unit / 2.0));
+        let label = |row| rows.iter().find(|it| std::ptr::eq(it.0, row)).map(|it| it.1.clone());
+        Some(Self {
+            labels: [label(difference.rows[0])?, label(difference.rows[1])?],
+            lines: shown.map(|it| (difference.title(it), cells(it.ms))).collect(),
+            totals: cells(difference.ms),
+            is_clear: difference.is_clear,
+        })
     }
 }
 

@@ -5,7 +5,7 @@
 //! rows with their values of the swept parameter, and a `Pen` is the colour and marker of one series. The template
 //! `answer.html` renders the result.
 
-use super::accounts::AccountView;
+use super::accounts::{AccountView, Subtraction};
 use super::axis::Axis;
 use super::chart::{Chart, FULL_WIDTH, HALF_WIDTH, Mark, Pen, Pens};
 use super::graph::Drawing;
@@ -37,6 +37,7 @@ pub(super) struct Answer {
     /// The figure beside the answer. Without one, the bars stand there.
     pub(super) picture: Option<Picture>,
     pub(super) accounts: Vec<AccountView>,
+    pub(super) subtraction: Option<Subtraction>,
     /// The bar chart. `bars` is empty if the view is plotted as curves.
     pub(super) columns: Vec<Column>,
     pub(super) bars: Vec<BarRow>,
@@ -188,17 +189,14 @@ impl Answer {
             view.topic.plot,
             Plot::Modes | Plot::VersusCalculated(..) | Plot::BarsWithAccounts
         );
-        let accounts = if shows_accounts {
-            AccountView::all(&Self::labelled(view, pictured))
-        } else {
-            Vec::new()
-        };
+        let accounted = if shows_accounts { Self::labelled(view, pictured) } else { Vec::new() };
         Self {
             title,
             is_simulated,
             note,
             picture,
-            accounts,
+            accounts: AccountView::all(&accounted),
+            subtraction: Subtraction::of(&accounted),
             columns,
             bars,
             keys,

@@ -5,20 +5,21 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Evidence;
-use super::cause::Cause;
+use super::cause::{Cause, CauseKind, Charges};
 use super::flight::Flights;
 use super::path::Followed;
 use crate::lab::results::statistics::{percentile, rounded};
+use crate::protocol::transfer::VALUE_BYTES_MIN;
 
 /// The share of the writes that counts as typical, or as the slowest.
 const TYPICAL_SHARE: f64 = 0.2;
 const SLOWEST_SHARE: f64 = 0.02;
 
-/// A write is like the median or the p99 if its time is within this factor of it.
+/// Two times or rates are alike if they are within this factor of each other.
 pub(super) const ALIKE_FACTOR: f64 = 1.5;
 
-/// A share keeps its peers if it is at least this much of the time. Smaller ones of a part are added up.
-const NAMED_SHARE_MIN: f64 = 0.05;
+/// A share is listed by itself if it is at least this much of the whole. Smaller ones are added up.
+pub(in crate::lab) const LISTED_SHARE_MIN: f64 = 0.05;
 
 /// What a write can wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -32,6 +33,8 @@ pub(in crate::lab) enum Part {
     Batch,
     Disk,
     Processor,
+    /// On a busy machine, the time by which pings varied. That may be distance, or a wait for a processor.
+    Unclear,
     /// This includes the nodes' own work.
     #[serde(other)]
     Unaccounted,
@@ -51,7 +54,10 @@ pub(in crate::lab) struct Account {
     pub(in crate::lab) has_transfer: bool,
     /// How many copies of a typical write left one port after each other. 0 if they did not.
     pub(in crate::lab) copies_in_turn: usize,
+    /// What slowed the median notably, or else what took most of the slowest writes' time.
     pub(in crate::lab) causes: Vec<Cause>,
+    /// The other causes that have a share of the median. One of them may matter in a row that this one is compared with.
+    minor_causes: Vec<Cause>,
     pub(in crate::lab) peers: Vec<String>,
     /// The median time of a write, by the indexes of its writer and its receiver in `peers`.
     pub(in crate::lab) grid_ms: Vec<Vec<Option<f64>>>,
@@ -67,7 +73,7 @@ struct Share {
 }
 
 impl Part {
-    pub(in crate::lab) const ALL: [Self; 8] = [
+    pub(in crate::lab) const ALL: [Self; 9] = [
         Self::Distance,
         Self::Port,
         Self::Resend,
@@ -75,6 +81,7 @@ impl Part {
         Self::Batch,
         Self::Disk,
         Self::Processor,
+        Self::Unclear,
         Self::Unaccounted,
     ];
 
@@ -87,6 +94,7 @@ impl Part {
             Self::Batch => "waiting for a batch",
             Self::Disk => "disk syncs",
             Self::Processor => "waiting for a processor",
+            Self::Unclear => "distance or waiting for a processor",
             Self::Unaccounted => "not accounted for",
         }
     }
@@ -115,19 +123,19 @@ impl Account {
                 .map(|it| percentile(it, 50).filter(|it| it.is_finite()).map(rounded))
                 .collect()
         };
+        let (causes, minor_causes) = causes(evidence, flights, writes, (&typical, median_ms));
         Some(Self {
             median: shares(&typical, median_ms, &peers),
             slowest: slowest.unwrap_or_default(),
             hops: hops.unwrap_or(0.0) as usize,
             has_transfer: 2 * typical.iter().filter(|it| it.critical().has_transfer).count()
                 > typical.len(),
-            copies_in_turn: copies.unwrap_or(0.0) as usize,
-            // The sample must show the run's median. With rounds alone, a faster peer may only wait longer for the next.
-            causes: if typical.is_empty() || evidence.run.relies_on_rounds() {
-                Vec::new()
-            } else {
-                Cause::find(flights, writes, &typical)
-            },
+            // Of a large value, the writer may send only stripes.
+            copies_in_turn: copies
+                .filter(|_| evidence.run.value_bytes < VALUE_BYTES_MIN)
+                .unwrap_or(0.0) as usize,
+            causes,
+            minor_causes,
             grid_ms: cells.into_iter().map(row).collect(),
             peers,
         })
@@ -148,9 +156,33 @@ impl Account {
         fractions.into_iter().filter(|(_, fraction)| *fraction > 0.0 && fraction.is_finite())
     }
 
-    pub(in crate::lab) fn largest_part(&self) -> Option<(Part, f64)> {
-        self.fractions().max_by(|one, other| one.1.total_cmp(&other.1))
+    /// Returns the cause of this kind with its share of the median, however small that is.
+    pub(in crate::lab) fn cause(&self, kind: CauseKind) -> Option<&Cause> {
+        self.causes.iter().chain(&self.minor_causes).find(|it| it.kind == kind && it.ms.is_some())
     }
+}
+
+/// Returns an account's `causes` and its `minor_causes`.
+fn causes(
+    evidence: &Evidence<'_>,
+    flights: &Flights<'_>,
+    writes: &[Followed],
+    (typical, median_ms): (&[&Followed], f64),
+) -> (Vec<Cause>, Vec<Cause>) {
+    let charges = Charges::new(flights, writes);
+    let mut all = charges.of_median(typical, median_ms);
+    // With rounds alone, a faster peer may only wait longer for the next round.
+    if evidence.run.relies_on_rounds() {
+        all.iter_mut().for_each(|it| it.slows_median = false);
+        return (Vec::new(), all);
+    }
+    let (mut causes, minor): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.slows_median);
+    if causes.is_empty() && !typical.is_empty() {
+        let finished = writes.iter().map(|it| it.critical().ms).filter(|it| it.is_finite());
+        let slowest = nearest(writes, percentile(finished, 99).unwrap_or(0.0), SLOWEST_SHARE);
+        causes.extend(charges.of_tail(&slowest));
+    }
+    (causes, minor)
 }
 
 /// Returns this `share` of the writes, those whose time is nearest to `ms`, but none that is unlike it.
@@ -171,7 +203,7 @@ fn shares(writes: &[&Followed], ms: f64, names: &[String]) -> Vec<Share> {
     }
     let mut shares = BTreeMap::new();
     for ((part, from, to), fraction) in by_link.into_iter().filter(|(_, it)| *it > 0.0) {
-        let mut peers = if fraction >= NAMED_SHARE_MIN { vec![from, to] } else { Vec::new() };
+        let mut peers = if fraction >= LISTED_SHARE_MIN { vec![from, to] } else { Vec::new() };
         peers.dedup();
         *shares.entry((part, peers)).or_insert(0.0) += fraction;
     }

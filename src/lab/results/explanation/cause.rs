@@ -1,61 +1,40 @@
-//! Finds the peers and links that slowed a run's writes.
+//! Measures how much of the writes' time is owed to the peers that differ from the others.
 //!
-//! A *suspect* is a peer or a link that differs from the others in a measured figure. To weigh suspects, each of their
-//! segments is shortened to what it would take elsewhere, on the way to every peer. If the writes would then be much
-//! faster, the suspects that this needs are the causes. Paths that hide each other are thus named together.
-
-use std::collections::BTreeMap;
-use std::time::Duration;
+//! Each `Suspect` is charged for the time by which it lengthens a segment. The suspects of one kind form a `Cause`,
+//! whose time is the sum of those charges on the way to the last peer. It is thus a share of one `Part` of the account.
+//! The ways to the other peers run in parallel, and what a cause takes only there is *hidden*.
 
 use serde::{Deserialize, Serialize};
 
 use super::account::Part;
-use super::flight::{Flights, OVERFLOW_MS};
-use super::path::{Followed, Segment};
-use super::ports::{DOWNLINK, FLIGHTS_MIN, UPLINK};
+use super::flight::Flights;
+use super::path::{Followed, Path, Segment};
+use super::suspect::Suspect;
 use crate::lab::results::statistics::{percentile, rounded};
 
-/// Without its causes, the median must be shorter by this fraction, or else the p99 by that one.
-const MEDIAN_GAIN_MIN: f64 = 0.4;
-const TAIL_GAIN_MIN: f64 = 0.6;
+/// A cause slows the median if it takes this fraction of it.
+const MEDIAN_SHARE_MIN: f64 = 1.0 / 3.0;
 
-/// Distance also slows the stripes among other peers, which its estimated gain leaves out. So less of that is needed.
-const DISTANCE_GAIN_MIN: f64 = 0.28;
+/// A time is worth naming if it is this fraction of another.
+const NOTABLE_SHARE: f64 = 0.2;
 
-/// A suspect is left out if the others gain this fraction of what all gain together.
-const NEEDED_GAIN: f64 = 0.8;
-
-/// A suspect that gains this much alone is named even if others do too.
-const ALONE_GAIN_MIN: f64 = 0.45;
-
-/// So is one that takes this share of the typical writes' time. A transfer can wait for it and for another at once.
-const TYPICAL_SHARE_MIN: f64 = 0.2;
-
-/// About the time by which QUIC's timeout exceeds a round trip.
-const RESEND_DELAY_MS: f64 = 6.0;
-
-/// A figure differs if it exceeds the usual one by this factor, and a time also by this many ms.
-const DIFFERS_FACTOR: f64 = 2.0;
-const DIFFERS_MS: f64 = 1.0;
-
-/// The fewest lost packets by which a peer is judged.
-const LOST_PACKETS_MIN: f64 = 16.0;
-
-/// A peer is busy if it is stalled for this fraction of the time more than is usual.
-const STALLED_SHARE_MIN: f64 = 0.2;
-
-/// What slowed the writes.
+/// The peers that differ in one way, and what that costs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::lab) struct Cause {
     pub(in crate::lab) kind: CauseKind,
-    /// The names of the peers, or of a link's ends. Empty if the links lose packets alike.
+    /// The names of the peers, or of the links' ends. Empty if the links lose packets alike.
     pub(in crate::lab) peers: Vec<String>,
     /// The figure that differs; see `CauseKind`.
-    pub(in crate::lab) value: f64,
-    /// Whether it slowed the median write. Otherwise it slowed only the slowest.
+    value: f64,
+    /// Whether it slowed the median write notably.
     pub(in crate::lab) slows_median: bool,
     /// The median time to all among the other peers.
-    pub(in crate::lab) others_ms: Option<f64>,
+    others_ms: Option<f64>,
+    /// Its share of the median. `None` for a cause of the slowest writes, and in a report from before JSON 9.
+    pub(in crate::lab) ms: Option<f64>,
+    /// How much more it takes on the way to peers that are not the last.
+    #[serde(default)]
+    pub(in crate::lab) hidden_ms: f64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -77,273 +56,125 @@ pub(in crate::lab) enum CauseKind {
     Processor,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Suspect {
-    kind: CauseKind,
-    /// A link's ends, or the same peer twice. `None` for all links.
-    ends: Option<[usize; 2]>,
-    value: f64,
-    /// The fraction of a segment that would remain without the suspect. Ports have their own in each segment.
-    remains: f64,
+/// Charges a run's suspects for the time of its writes.
+pub(super) struct Charges<'a> {
+    flights: &'a Flights<'a>,
+    all_writes: &'a [Followed],
+    suspects: Vec<Suspect>,
 }
 
-/// A segment's time that suspects explain: the ms that each of them would save, by its index.
-type Savings = Vec<(usize, f64)>;
+/// Whether `ms` is worth naming beside `whole_ms`.
+pub(in crate::lab) fn is_notable(ms: f64, whole_ms: f64) -> bool {
+    ms > 0.0 && ms >= NOTABLE_SHARE * whole_ms
+}
+
+impl CauseKind {
+    pub(in crate::lab) const ALL: [Self; 7] = [
+        Self::Disk,
+        Self::Sending,
+        Self::Receiving,
+        Self::Distance,
+        Self::Link,
+        Self::Loss,
+        Self::Processor,
+    ];
+
+    /// Returns the part of an account that such a cause lengthens.
+    pub(in crate::lab) fn part(self) -> Part {
+        match self {
+            Self::Disk => Part::Disk,
+            Self::Sending | Self::Receiving => Part::Port,
+            Self::Distance | Self::Link => Part::Distance,
+            Self::Loss => Part::Resend,
+            Self::Processor => Part::Processor,
+        }
+    }
+}
 
 impl Cause {
-    pub(super) fn find(
-        flights: &Flights<'_>,
-        writes: &[Followed],
-        typical: &[&Followed],
-    ) -> Vec<Self> {
-        let suspects = suspects(flights);
-        let savings = |segment: &Segment| -> Savings {
-            let saved = suspects.iter().map(|it| it.saves(segment)).enumerate();
-            saved.filter(|(_, ms)| *ms > 0.0).collect()
-        };
-        let table = Vec::from_iter(writes.iter().map(|write| {
-            Vec::from_iter(write.paths.iter().map(|path| {
-                (
-                    path.ms,
-                    Vec::from_iter(path.segments.iter().map(savings).filter(|it| !it.is_empty())),
-                )
-            }))
-        }));
-        // The median time of all writes, or else the p99 of those that finished.
-        let time_without = |removed: &[bool], is_median: bool| {
-            let saved = |it: &Savings| {
-                it.iter().filter(|it| removed[it.0]).map(|it| it.1).fold(0.0, f64::max)
-            };
-            let time =
-                |(ms, segments): &(f64, Vec<Savings>)| ms - segments.iter().map(saved).sum::<f64>();
-            let times = table.iter().map(|paths| paths.iter().map(time).fold(0.0, f64::max));
-            let times = times.filter(|ms| is_median || ms.is_finite());
-            percentile(times, if is_median { 50 } else { 99 }).unwrap_or(0.0)
-        };
-        // Those that explain the least time are tried first, so that one narrow uplink is preferred to its receivers.
-        let mut weights = Vec::from_iter((0..suspects.len()).map(|index| (index, 0.0)));
-        for (index, ms) in table.iter().flatten().flat_map(|it| &it.1).flatten() {
-            weights[*index].1 += ms;
+    /// Returns its time on the way on which it takes longest.
+    pub(in crate::lab) fn longest_ms(&self) -> f64 {
+        self.ms.unwrap_or(0.0) + self.hidden_ms
+    }
+}
+
+impl<'a> Charges<'a> {
+    pub(super) fn new(flights: &'a Flights<'a>, all_writes: &'a [Followed]) -> Self {
+        Self { flights, all_writes, suspects: Suspect::all(flights) }
+    }
+
+    /// Returns the causes of the `typical` writes, which stand for `median_ms`, the largest first. If one slows the
+    /// median, so does any other that is notable, hidden or not.
+    pub(super) fn of_median(&self, typical: &[&Followed], median_ms: f64) -> Vec<Cause> {
+        let mut causes = self.causes(typical, median_ms);
+        let is_slowed = causes.first().and_then(|it| it.ms) >= Some(MEDIAN_SHARE_MIN * median_ms);
+        for cause in &mut causes {
+            cause.slows_median = is_slowed && is_notable(cause.longest_ms(), median_ms);
         }
-        weights.sort_by(|one, other| one.1.total_cmp(&other.1));
-        let is_only_distance = suspects.iter().all(|it| it.kind == CauseKind::Distance);
-        let median_gain_min = if is_only_distance { DISTANCE_GAIN_MIN } else { MEDIAN_GAIN_MIN };
-        for (is_median, gain_min) in [(true, median_gain_min), (false, TAIL_GAIN_MIN)] {
-            let whole_ms = time_without(&vec![false; suspects.len()], is_median);
-            let gain = |removed: &[bool]| 1.0 - time_without(removed, is_median) / whole_ms;
-            let mut removed = vec![true; suspects.len()];
-            let needed_gain = gain_min.max(NEEDED_GAIN * gain(&removed));
-            if gain(&removed) >= needed_gain {
-                for (index, _) in &weights {
-                    removed[*index] = false;
-                    removed[*index] = gain(&removed) < needed_gain;
-                }
-                for (index, suspect) in suspects.iter().enumerate() {
-                    let alone = Vec::from_iter((0..suspects.len()).map(|it| it == index));
-                    removed[index] |= is_median
-                        && (gain(&alone) >= ALONE_GAIN_MIN
-                            || suspect.share_of(typical) >= TYPICAL_SHARE_MIN)
-                        && !suspects.iter().any(|other| suspect.follows_from(other));
-                }
-                let named =
-                    weights.iter().rev().filter(|it| removed[it.0]).map(|it| suspects[it.0]);
-                return Self::of(named.collect(), is_median, flights, writes);
-            }
-        }
-        Vec::new()
+        causes
     }
 
-    /// Makes one cause of the suspects of each kind, in their order. Links stay apart.
-    fn of(
-        suspects: Vec<Suspect>,
-        slows_median: bool,
-        flights: &Flights<'_>,
-        writes: &[Followed],
-    ) -> Vec<Self> {
-        let is_named =
-            |peer: usize| suspects.iter().any(|it| it.ends.is_some_and(|it| it.contains(&peer)));
-        let among_others = writes.iter().filter(|it| !is_named(it.writer)).filter_map(|write| {
-            write
-                .paths
-                .iter()
-                .rfind(|it| it.peer != write.writer && !is_named(it.peer))
-                .map(|it| it.ms)
-        });
-        let others_ms = percentile(among_others, 50).map(rounded);
-        let is_alike = |a: &Suspect, b: &Suspect| a.kind == b.kind && a.kind != CauseKind::Link;
-        let cause = |group: Vec<Suspect>| {
-            let ends = group.iter().flat_map(|it| it.ends).flatten();
-            let mut peers =
-                Vec::from_iter(ends.map(|it| flights.conversation.peers[it].name.clone()));
-            peers.sort();
-            peers.dedup();
-            let value = rounded(percentile(group.iter().map(|it| it.value), 50).unwrap_or(0.0));
-            let others_ms = others_ms.filter(|_| !peers.is_empty());
-            Self { kind: group[0].kind, peers, value, slows_median, others_ms }
+    /// Returns the cause that takes most of the time of the `slowest` writes, if one does.
+    pub(super) fn of_tail(&self, slowest: &[&Followed]) -> Option<Cause> {
+        let largest = self.causes(slowest, 1.0).into_iter().next()?;
+        (largest.ms > Some(0.5)).then_some(Cause { ms: None, hidden_ms: 0.0, ..largest })
+    }
+
+    /// Returns the causes that take any time of the `writes`, the largest first. The writes' time counts as `whole_ms`.
+    fn causes(&self, writes: &[&Followed], whole_ms: f64) -> Vec<Cause> {
+        let scale = whole_ms / writes.iter().map(|it| it.critical().ms).sum::<f64>();
+        let causes = CauseKind::ALL.into_iter().filter_map(|kind| self.cause(kind, writes, scale));
+        let mut causes = Vec::from_iter(causes);
+        causes.sort_by(|one, other| other.ms.unwrap_or(0.0).total_cmp(&one.ms.unwrap_or(0.0)));
+        causes
+    }
+
+    fn cause(&self, kind: CauseKind, writes: &[&Followed], scale: f64) -> Option<Cause> {
+        let alike = Vec::from_iter(self.suspects.iter().copied().filter(|it| it.kind == kind));
+        let longest = |is_charged: &dyn Fn(&Suspect) -> bool| -> f64 {
+            let charged = |path| charge(path, &alike, is_charged);
+            writes.iter().map(|it| it.paths.iter().map(charged).fold(0.0, f64::max)).sum()
         };
-        crate::lab::results::record::groups_of(suspects.clone(), is_alike)
-            .into_iter()
-            .map(cause)
-            .collect()
-    }
-}
-
-impl Suspect {
-    fn at(kind: CauseKind, peer: usize, value: f64, remains: f64) -> Self {
-        Self { kind, ends: Some([peer; 2]), value, remains }
-    }
-
-    /// A resend waits for a round trip, and a little longer.
-    fn remains_of_resend(&self) -> f64 {
-        let round_trip = 2.0 * self.value;
-        (self.remains * round_trip + RESEND_DELAY_MS) / (round_trip + RESEND_DELAY_MS)
-    }
-
-    /// Whether this is the loss at a peer whose full port `other` drops the packets.
-    fn follows_from(&self, other: &Self) -> bool {
-        let is_full_port = matches!(other.kind, CauseKind::Sending | CauseKind::Receiving)
-            && other.value > OVERFLOW_MS;
-        self.kind == CauseKind::Loss
-            && is_full_port
-            && self.ends.is_none_or(|_| self.ends == other.ends)
+        // Parallel paths hide each other, so a peer is judged by the path on which it takes longest.
+        let weights = Vec::from_iter(alike.iter().map(|own| longest(&|it| it.ends == own.ends)));
+        let heaviest = weights.iter().copied().reduce(f64::max)?;
+        let named = alike.iter().zip(weights).filter(|(_, ms)| is_notable(*ms, heaviest));
+        let named = Vec::from_iter(named.map(|(suspect, _)| suspect));
+        let ends = Vec::from_iter(named.iter().flat_map(|it| it.ends).flatten());
+        let names = self.flights.conversation.peers.iter().map(|it| it.name.clone()).enumerate();
+        let mut peers = Vec::from_iter(names.filter(|it| ends.contains(&it.0)).map(|it| it.1));
+        peers.sort();
+        let charged = |it: &&Followed| charge(it.critical(), &self.suspects, &|it| it.kind == kind);
+        let critical: f64 = writes.iter().map(charged).sum();
+        Some(Cause {
+            kind,
+            value: rounded(percentile(named.iter().map(|it| it.value), 50)?),
+            slows_median: false,
+            others_ms: self.median_without(&ends).filter(|_| !peers.is_empty()),
+            ms: Some(rounded(scale * critical)),
+            hidden_ms: rounded(scale * (longest(&|_| true) - critical)),
+            peers,
+        })
     }
 
-    /// Returns the fraction of the writes' time to their last peer that this suspect takes.
-    fn share_of(&self, writes: &[&Followed]) -> f64 {
-        let paths = writes.iter().map(|it| it.critical());
-        let saved = paths.clone().flat_map(|it| &it.segments).map(|it| self.saves(it));
-        saved.sum::<f64>() / paths.map(|it| it.ms).sum::<f64>()
-    }
-
-    /// Returns how much shorter a segment would be without this suspect.
-    fn saves(&self, segment: &Segment) -> f64 {
-        let [from, to] =
-            [segment.from, segment.to].map(|peer| self.ends.is_none_or(|it| it.contains(&peer)));
-        let remains = match (self.kind, segment.part) {
-            (CauseKind::Sending, Part::Port) if from => 1.0 - segment.avoidable[UPLINK],
-            (CauseKind::Receiving, Part::Port) if to => 1.0 - segment.avoidable[DOWNLINK],
-            // A port with a long queue drops packets.
-            (CauseKind::Sending, Part::Resend) if from && self.value > OVERFLOW_MS => 0.0,
-            (CauseKind::Receiving, Part::Resend) if to && self.value > OVERFLOW_MS => 0.0,
-            (CauseKind::Link, Part::Distance) if from && to => self.remains,
-            // A round has overtaken a push that was still travelling.
-            (CauseKind::Link, Part::Round) if from && to && segment.ms < self.value => 0.0,
-            (CauseKind::Distance, Part::Round) if (from || to) && segment.ms < self.value => 0.0,
-            (CauseKind::Link, Part::Resend) if from && to => self.remains_of_resend(),
-            (CauseKind::Distance, Part::Resend) if from || to => self.remains_of_resend(),
-            (CauseKind::Distance, Part::Distance)
-            | (CauseKind::Loss, Part::Resend)
-            | (CauseKind::Disk, Part::Disk)
-            | (CauseKind::Processor, Part::Processor)
-                if from || to =>
-            {
-                self.remains
-            }
-            _ => 1.0,
+    /// Returns the median time to all among the peers that are not `left_out`.
+    fn median_without(&self, left_out: &[usize]) -> Option<f64> {
+        let time = |write: &Followed| {
+            let is_other = |it: &&Path| it.peer != write.writer && !left_out.contains(&it.peer);
+            Some(write.paths.iter().rfind(is_other)?.ms)
         };
-        segment.ms * (1.0 - remains)
+        let writes = self.all_writes.iter().filter(|it| !left_out.contains(&it.writer));
+        percentile(writes.filter_map(time), 50).map(rounded)
     }
 }
 
-fn suspects(flights: &Flights<'_>) -> Vec<Suspect> {
-    let mut suspects = far_peers_and_links(flights);
-    suspects.extend(lossy_peers(flights));
-    for (side, kind) in [(UPLINK, CauseKind::Sending), (DOWNLINK, CauseKind::Receiving)] {
-        let narrow = flights.ports.narrow(side);
-        suspects.extend(narrow.map(|(peer, port)| Suspect::at(kind, peer, port.wait_ms, 0.0)));
-    }
-    let syncs = flights.syncs.iter().map(|it| {
-        percentile(it.iter().map(|it| it.end - it.start), 50).filter(|_| it.len() >= FLIGHTS_MIN)
-    });
-    let disks = differing(syncs, DIFFERS_MS).into_iter();
-    suspects
-        .extend(disks.map(|(peer, ms, usual)| Suspect::at(CauseKind::Disk, peer, ms, usual / ms)));
-    let stalled = flights.stalls.iter().enumerate().map(|(peer, stalls)| {
-        let began = flights.conversation.common_time(peer, Duration::ZERO);
-        let noted_ms = 1e3 * flights.conversation.peers[peer].notes.last()?.0.as_secs_f64();
-        Some(stalls.iter().map(|it| it.end - it.start.max(began)).sum::<f64>() / noted_ms.max(1.0))
-    });
-    let busy = differing(stalled, STALLED_SHARE_MIN).into_iter();
-    suspects.extend(
-        busy.map(|(peer, share, _)| Suspect::at(CauseKind::Processor, peer, 100.0 * share, 0.0)),
-    );
-    suspects
-}
-
-/// Returns each peer whose figure differs from the usual one, which half of the peers do not exceed, with both figures.
-fn differing(
-    figures: impl Iterator<Item = Option<f64>> + Clone,
-    margin: f64,
-) -> Vec<(usize, f64, f64)> {
-    let usual = percentile(figures.clone().flatten(), 50).unwrap_or(0.0);
-    let known = figures.enumerate().filter_map(|(peer, figure)| Some((peer, figure?, usual)));
-    known.filter(|(_, figure, _)| *figure > (DIFFERS_FACTOR * usual).max(usual + margin)).collect()
-}
-
-/// A peer is far if all of its links are, or half of them and those of most other peers are not, as in a far room. A link is
-/// judged by its shortest delay, which a busy machine does not raise.
-fn far_peers_and_links(flights: &Flights<'_>) -> Vec<Suspect> {
-    let of_peer = |peer: usize| flights.delays.range((peer, 0)..(peer + 1, 0)).map(|(_, it)| it);
-    let usual = percentile(flights.delays.values().map(|it| it.median), 0).unwrap_or(0.0);
-    let differs = |ms: f64| ms > (DIFFERS_FACTOR * usual).max(usual + DIFFERS_MS);
-    let count = flights.conversation.peers.len();
-    let far_by = |percent| {
-        let is_far = |peer: &usize| {
-            percentile(of_peer(*peer).map(|it| it.shortest), percent).is_some_and(differs)
-        };
-        Vec::from_iter((0..count).filter(is_far))
+/// Returns the time of a path that is charged to some of the `suspects`. A segment is charged only to the suspect that
+/// lengthens it most, so no time counts twice.
+fn charge(path: &Path, suspects: &[Suspect], is_charged: &dyn Fn(&Suspect) -> bool) -> f64 {
+    let of_segment = |segment: &Segment| {
+        let added = suspects.iter().map(|it| (it, it.adds(segment)));
+        let (suspect, ms) = added.max_by(|one, other| one.1.total_cmp(&other.1))?;
+        is_charged(suspect).then_some(ms)
     };
-    let far = Some(far_by(50)).filter(|it| 2 * it.len() < count).unwrap_or_else(|| far_by(0));
-    let far = BTreeMap::from_iter(far.into_iter().filter_map(|peer| {
-        let ms = percentile(of_peer(peer).map(|it| it.median), 50)?;
-        Some((peer, Suspect::at(CauseKind::Distance, peer, ms, usual / ms)))
-    }));
-    let links = flights.delays.iter().filter(|((one, other), delay)| {
-        one < other && differs(delay.shortest) && !far.contains_key(one) && !far.contains_key(other)
-    });
-    let links = links.map(|(&(one, other), delay)| Suspect {
-        kind: CauseKind::Link,
-        ends: Some([one, other]),
-        value: delay.median,
-        remains: usual / delay.median,
-    });
-    far.values().copied().chain(links).collect()
-}
-
-/// Suspects each peer whose links lose far more than those among the other peers that are not suspects. If there is
-/// none, it suspects all links.
-fn lossy_peers(flights: &Flights<'_>) -> Vec<Suspect> {
-    // Returns the lost packets of some links, and their percentage.
-    let loss = |counts: &dyn Fn(&[usize; 2]) -> bool| {
-        let links = flights.losses.iter().filter(|((from, to), _)| counts(&[*from, *to]));
-        let (lost, sent) =
-            links.fold((0.0, 0.0), |sum, (_, it)| (sum.0 + it.lost, sum.1 + it.sent));
-        (lost, 100.0 * lost / f64::max(sent + lost, 1.0), sent)
-    };
-    let count = flights.conversation.peers.len();
-    let mut peers =
-        Vec::from_iter((0..count).map(|peer| (peer, loss(&|ends| ends.contains(&peer)))));
-    peers.sort_by(|one, other| other.1.1.total_cmp(&one.1.1));
-    for worst in (1..count.div_ceil(2)).map(|length| &peers[..length]) {
-        let (lost, percent, sent) =
-            loss(&|ends| worst.iter().all(|(peer, _)| !ends.contains(peer)));
-        // The other links must have carried enough packets to show a loss like the suspects'.
-        let stands_out = |(_, (own_lost, own_percent, _)): &(_, (f64, f64, f64))| {
-            let expected = sent * own_percent / 100.0;
-            own_lost.min(expected) >= LOST_PACKETS_MIN && lost < expected / 5.0
-        };
-        if worst.iter().all(stands_out) {
-            let suspect = |(peer, (_, own, _)): &(usize, (f64, f64, f64))| {
-                Suspect::at(CauseKind::Loss, *peer, *own, percent / own)
-            };
-            return worst.iter().map(suspect).collect();
-        }
-    }
-    let (lost, value, _) = loss(&|_| true);
-    Vec::from_iter((lost >= LOST_PACKETS_MIN).then_some(Suspect {
-        kind: CauseKind::Loss,
-        ends: None,
-        value,
-        remains: 0.0,
-    }))
+    path.segments.iter().filter_map(of_segment).fold(0.0, |sum, ms| sum + ms)
 }

@@ -1,13 +1,15 @@
 //! Splits the time of each message and of each frame of a transfer, its *flight*, into measured parts.
 //!
 //! - *Processor* is the time in which an end was stalled.
-//! - *Distance* is as long as a ping took on the idle link.
+//! - *Distance* is as long as a ping took on the idle link. On a busy machine, pings wait for processors too. As much of
+//!   their time as varies is then *unclear*.
 //! - The *excess* beyond those is a *resend's* if the sender counted a lost packet meanwhile.
 //! - Otherwise it is a *port's*, if messages with values regularly wait there and pings did not. A port whose queue
 //!   overflows is also the reason for its resends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::Duration;
 
 use super::pairing::{Conversation, Message, Place};
 use super::ports::{DOWNLINK, UPLINK};
@@ -23,7 +25,11 @@ pub(super) const NOISE_MS: f64 = 1.0;
 const LOSS_DELAY_MS: f64 = 60.0;
 
 /// A queue that overflows delays messages by more than this.
-pub(super) const OVERFLOW_MS: f64 = 10.0;
+const OVERFLOW_MS: f64 = 10.0;
+
+/// A peer is busy if it is stalled for this fraction of the time. A ping wakes several threads, so every tenth one then
+/// waits.
+const BUSY_SHARE_MIN: f64 = 0.02;
 
 /// The bytes of a message that fit into one packet.
 const PACKET_BYTES: usize = 1_200;
@@ -39,6 +45,8 @@ pub(super) struct Flight {
     pub(super) distance: f64,
     /// The part of `distance` beyond the link's shortest delay.
     pub(super) jitter: f64,
+    /// The part of `distance` that may be a wait for a processor.
+    pub(super) unclear: f64,
     pub(super) excess: f64,
     /// The parts of `excess` that are accounted for.
     pub(super) port: f64,
@@ -48,6 +56,8 @@ pub(super) struct Flight {
     /// Whether its bytes are mostly values.
     pub(super) has_value: bool,
     is_lossy: bool,
+    /// Whether one of its ends was busy.
+    is_busy: bool,
 }
 
 /// The one-way delays of an idle link, in ms.
@@ -83,9 +93,18 @@ pub(super) struct Flights<'a> {
     pub(super) losses: BTreeMap<(usize, usize), Losses>,
     /// For each peer, when it waited for a processor.
     pub(super) stalls: Vec<Vec<Range<f64>>>,
+    /// For each peer, the fraction of the time that its stalls take. `None` if it took no notes.
+    pub(super) stalled_shares: Vec<Option<f64>>,
     /// For each peer, when it synced its journal.
     pub(super) syncs: Vec<Vec<Range<f64>>>,
     pub(super) ports: ports::Ports,
+}
+
+impl Flight {
+    /// Returns the peers whose uplink and downlink it passes.
+    pub(super) fn ends(&self) -> [usize; 2] {
+        [self.from, self.to]
+    }
 }
 
 impl<'a> Flights<'a> {
@@ -100,10 +119,12 @@ impl<'a> Flights<'a> {
             delays: delays(evidence),
             losses: BTreeMap::new(),
             stalls: vec![Vec::new(); count],
+            stalled_shares: Vec::new(),
             syncs: vec![Vec::new(); count],
             ports: ports::Ports::default(),
         };
         flights.read_notes();
+        flights.stalled_shares = (0..count).map(|peer| flights.stalled_share(peer)).collect();
         let has_transfers = evidence.run.value_bytes >= VALUE_BYTES_MIN;
         // A log entry with a smaller value may be a transfer too, which begins with an offer.
         let offers =
@@ -135,7 +156,7 @@ impl<'a> Flights<'a> {
             flights.longest_piece_ms = flights.longest_piece_ms.max(received - sent);
         }
         flights.find_overflows(has_transfers);
-        flights.split_excess(if evidence.run.simulated { 0.0 } else { NOISE_MS });
+        flights.split_excess(evidence);
         flights
     }
 
@@ -181,6 +202,13 @@ impl<'a> Flights<'a> {
         }
     }
 
+    fn stalled_share(&self, peer: usize) -> Option<f64> {
+        let began = self.conversation.common_time(peer, Duration::ZERO);
+        let noted_ms = milliseconds(self.conversation.peers[peer].notes.last()?.0);
+        let stalls = self.stalls[peer].iter().map(|it| it.end - it.start.max(began));
+        Some(stalls.sum::<f64>() / noted_ms.max(1.0))
+    }
+
     fn add(&mut self, message: &Message, evidence: &Evidence<'_>) -> Flight {
         let (from, to) = (message.sent.0, message.received.0);
         let sent = self.conversation.time(message.sent);
@@ -194,6 +222,9 @@ impl<'a> Flights<'a> {
         };
         let moving = received - sent - stalled(to).max(stalled(from));
         let distance = moving.min(delay.longest);
+        let is_busy = [from, to].iter().any(|it| self.stalled_shares[*it] >= Some(BUSY_SHARE_MIN));
+        // Even the shortest ping may have waited, for about as long as the median one exceeds it.
+        let certain = delay.shortest - (delay.median - delay.shortest);
 
         let bytes = message.bytes.unwrap_or(0);
         let losses = self.losses.entry((from, to)).or_default();
@@ -208,6 +239,8 @@ impl<'a> Flights<'a> {
             bytes,
             distance,
             jitter: (distance - delay.shortest).max(0.0),
+            unclear: if is_busy { distance - certain.clamp(0.0, distance.max(0.0)) } else { 0.0 },
+            is_busy,
             excess: moving - distance,
             has_value: 2 * bytes >= evidence.run.value_bytes.clamp(1, VALUE_BYTES_MIN),
             is_lossy: next_loss.is_some_and(|at| *at <= received + slack),
@@ -254,16 +287,33 @@ impl<'a> Flights<'a> {
         }
     }
 
-    fn split_excess(&mut self, noise_ms: f64) {
+    fn split_excess(&mut self, evidence: &Evidence<'_>) {
+        let noise_ms = if evidence.run.simulated { 0.0 } else { NOISE_MS };
         let count = self.conversation.peers.len();
         let queues = ports::Queues::new(&self.all, count);
         let measured = self.all.iter().filter(|it| it.has_value && !it.is_lossy);
         self.ports = ports::Ports::measure(measured, &queues, count);
         for flight in &mut self.all {
-            let usual_wait = Some(self.ports.usual_wait(flight)).filter(|it| *it >= noise_ms);
+            let narrow_waits = self.ports.narrow_waits(flight);
+            // A short message that waits at no narrow port has more likely waited for a busy processor.
+            let may_queue = !flight.is_busy
+                || evidence.run.value_bytes > PACKET_BYTES
+                || narrow_waits != [None; 2];
+            let usual_wait =
+                Some(self.ports.usual_wait(flight)).filter(|it| may_queue && *it >= noise_ms);
+            let overflows = narrow_waits.map(|it| it > Some(OVERFLOW_MS));
+            if flight.is_lossy && overflows.contains(&true) {
+                (flight.port, flight.avoidable) = (flight.excess, overflows.map(f64::from));
+                continue;
+            }
             if flight.is_lossy {
-                flight.port =
-                    usual_wait.filter(|_| flight.has_value).map_or(0.0, |it| it.min(flight.excess));
+                let mut wait = usual_wait.filter(|_| flight.has_value);
+                // A resend costs nothing while the ports have other bytes to pass. For a single packet, that estimate
+                // would be mostly jitter.
+                if flight.bytes > PACKET_BYTES {
+                    wait = wait.map(|it| it.max(self.ports.least_wait(flight, &queues)));
+                }
+                flight.port = wait.map_or(0.0, |it| it.min(flight.excess));
                 flight.resend = flight.excess - flight.port;
             } else if usual_wait.is_some() {
                 flight.port = flight.excess;

@@ -4,7 +4,8 @@
 //! 1. `pairing` turns the notes into messages.
 //! 2. `flight` splits the time of each message, with the help of `ports`.
 //! 3. `path` follows a write to each peer, and lists the `Segment`s of its time.
-//! 4. `account` adds those up, and `cause` finds the peers without whose segments the writes would be much faster.
+//! 4. `account` adds those up by part.
+//! 5. `suspect` finds the peers that differ from the others, and `cause` measures their share of each part.
 //!
 //! `write` selects the messages of one write, for the picture, and `read` adds a read to it.
 
@@ -15,6 +16,7 @@ mod pairing;
 mod path;
 mod ports;
 mod read;
+mod suspect;
 mod write;
 
 use std::collections::BTreeMap;
@@ -22,8 +24,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub(in crate::lab) use self::account::{Account, Part};
-pub(in crate::lab) use self::cause::{Cause, CauseKind};
+pub(in crate::lab) use self::account::{Account, LISTED_SHARE_MIN, Part};
+pub(in crate::lab) use self::cause::{Cause, CauseKind, is_notable};
 use self::flight::Flights;
 use self::pairing::Conversation;
 pub(in crate::lab) use self::pairing::PeerNotes;
@@ -88,7 +90,7 @@ impl Explanation {
             steps: Some(Steps {
                 total_ms: account.total_ms(),
                 hops: account.hops,
-                network_ms: sum(&[Part::Distance, Part::Port, Part::Resend]),
+                network_ms: sum(&[Part::Distance, Part::Port, Part::Resend, Part::Unclear]),
                 disk_ms: sum(&[Part::Disk]),
             }),
             cause: account.causes.iter().find(|it| it.kind != CauseKind::Processor).cloned(),

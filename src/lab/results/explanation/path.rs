@@ -318,11 +318,19 @@ impl Walk<'_> {
             let (before, ms) = match part {
                 Part::Port => (0.0, flight.port),
                 Part::Resend => (flight.port, flight.resend),
-                _ => (flight.excess, flight.distance),
+                _ => (flight.excess, flight.distance - flight.unclear),
             };
             let segment =
                 Segment { avoidable: flight.avoidable, ..segment(part, (flight.from, flight.to)) };
-            self.cover(open, flight.sent + before..flight.sent + before + ms, segment);
+            let end = flight.sent + before + ms;
+            self.cover(open, flight.sent + before..end, segment);
+            if part == Part::Distance {
+                self.cover(
+                    open,
+                    end..end + flight.unclear,
+                    Segment { part: Part::Unclear, ..segment },
+                );
+            }
         }
     }
 
