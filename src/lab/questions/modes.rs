@@ -120,6 +120,6 @@ fn describe_rounds(rounds: &Row, pushes: &Row) -> String {
     }
     let difference =
         Difference::between(pushes, rounds).filter(|it| std::ptr::eq(it.rows[1], rounds));
-    let added = difference.and_then(|it| it.added_briefly()).map(|it| format!(", adding {it}"));
-    format!("rounds alone took {}{}.", TIME_TO_ALL.formatted(rounds), added.unwrap_or_default())
+    let opening = format!("rounds alone took {}", TIME_TO_ALL.formatted(rounds));
+    difference.and_then(|it| it.continue_sentence(&opening)).unwrap_or_else(|| opening + ".")
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::lab::results::explanation::{Account, CauseKind, Part, is_notable};
 use crate::lab::summary::criteria::TIME_TO_ALL;
-use crate::lab::summary::ranking::beats;
+use crate::lab::summary::ranking::{beats, value_range};
 use crate::lab::summary::row::Row;
 
 /// Two rows, term by term. Each array has the faster row first.
@@ -16,6 +16,8 @@ pub(in crate::lab) struct Difference<'a> {
     pub(in crate::lab) ms: [f64; 2],
     /// Whether the times differ by more than their runs do.
     pub(in crate::lab) is_clear: bool,
+    /// Half of the range of the slower row's runs.
+    pub(in crate::lab) noise_ms: f64,
     /// Empty unless both rows have an account.
     pub(in crate::lab) terms: Vec<Term<'a>>,
 }
@@ -47,7 +49,8 @@ impl<'a> Difference<'a> {
             [Some(faster), Some(slower)] => terms([faster, slower], ms),
             _ => Vec::new(),
         };
-        Some(Self { rows, ms, is_clear: beats(TIME_TO_ALL, rows[0], rows[1]), terms })
+        let noise_ms = value_range(TIME_TO_ALL, rows[1]).map(|[low, high]| (high - low) / 2.0)?;
+        Some(Self { rows, ms, is_clear: beats(TIME_TO_ALL, rows[0], rows[1]), noise_ms, terms })
     }
 
     /// Compares the modes, if there is one row of each beside those of rounds alone.
@@ -78,7 +81,8 @@ impl Term<'_> {
 
 /// Divides the accounts into terms, and scales them to the rows' times.
 fn terms(accounts: [&Account; 2], totals_ms: [f64; 2]) -> Vec<Term<'_>> {
-    let mut rests = Part::ALL.map(|part| accounts.map(|it| it.ms_of(part)));
+    let scales = [0, 1].map(|row| totals_ms[row] / accounts[row].total_ms().max(f64::EPSILON));
+    let mut rests = Part::ALL.map(|part| [0, 1].map(|row| scales[row] * accounts[row].ms_of(part)));
     let (mut blamed, mut is_any_hidden) = (Vec::new(), false);
     for kind in CauseKind::ALL {
         let causes = accounts.map(|it| it.cause(kind));
@@ -86,12 +90,9 @@ fn terms(accounts: [&Account; 2], totals_ms: [f64; 2]) -> Vec<Term<'_>> {
         if !causes.iter().flatten().any(|it| it.slows_median) {
             continue;
         }
-        let rest = &mut rests[kind.part() as usize];
-        let ms = [0, 1].map(|row| {
-            let ms = causes[row].and_then(|it| it.ms).unwrap_or(0.0).min(rest[row]).max(0.0);
-            rest[row] -= ms;
-            ms
-        });
+        let charged =
+            [0, 1].map(|row| scales[row] * causes[row].and_then(|it| it.ms).unwrap_or(0.0));
+        let ms = take_out(charged, &mut rests[kind.part() as usize]);
         let longest_ms = causes.iter().flatten().map(|it| it.longest_ms()).fold(0.0, f64::max);
         let notable =
             causes.into_iter().flatten().filter(|it| is_notable(it.longest_ms(), longest_ms));
@@ -106,9 +107,25 @@ fn terms(accounts: [&Account; 2], totals_ms: [f64; 2]) -> Vec<Term<'_>> {
         subject: Subject::Causes(group.iter().map(|it| it.0.clone()).collect()),
         ms: [0, 1].map(|row| group.iter().map(|it| it.1[row]).sum()),
     });
+    // Beside much time that may be a wait for a processor, the certain waits need no term of their own.
+    let [certain, unclear] = [Part::Processor, Part::Unclear].map(|it| it as usize);
+    if (0..2).any(|row| is_notable(rests[unclear][row], rests[certain][row])) {
+        let waits = std::mem::take(&mut rests[certain]);
+        (0..2).for_each(|row| rests[unclear][row] += waits[row]);
+    }
     let of_parts = Part::ALL.into_iter().zip(rests);
     let of_parts = of_parts.map(|(part, ms)| Term { subject: Subject::Part(part), ms });
-    let scales = [0, 1].map(|row| totals_ms[row] / accounts[row].total_ms().max(f64::EPSILON));
-    let scaled = |Term { subject, ms }| Term { subject, ms: [0, 1].map(|it| ms[it] * scales[it]) };
-    of_causes.chain(of_parts).map(scaled).filter(|it| it.ms != [0.0; 2]).collect()
+    of_causes.chain(of_parts).filter(|it| it.ms != [0.0; 2]).collect()
+}
+
+/// Takes what the rows have `charged` to a cause out of the `rest` of its part, and returns that.
+///
+/// One row may have spent time on the cause without recognizing it. So the rows differ by no more in the cause than
+/// they do in the whole part.
+fn take_out(charged: [f64; 2], rest: &mut [f64; 2]) -> [f64; 2] {
+    let charged = [0, 1].map(|row| charged[row].min(rest[row]).max(0.0));
+    let ms = [(0, 1), (1, 0)]
+        .map(|(row, other)| charged[row].min(charged[other] + (rest[row] - rest[other]).max(0.0)));
+    *rest = [0, 1].map(|row| rest[row] - ms[row]);
+    ms
 }

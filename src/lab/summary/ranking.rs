@@ -48,7 +48,7 @@ pub(in crate::lab) fn ratio(metric: Metric, one: &Row, other: &Row) -> Option<f6
 }
 
 /// Returns the lowest and the highest value of the row's runs. A value that was not reached is infinite.
-fn value_range(metric: Metric, row: &Row) -> Option<[f64; 2]> {
+pub(super) fn value_range(metric: Metric, row: &Row) -> Option<[f64; 2]> {
     let (value, spread) = (metric.value(row)?, (metric.spread_of)(row));
     let is_time = metric.quantity.is_time();
     let margin = if row.runs.len() == 1 && is_time { SINGLE_RUN_MARGIN } else { 0.0 };

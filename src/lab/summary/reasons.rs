@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use super::difference::{Difference, Subject, Term};
 use crate::lab::format::{listed, places_of, plain, short, times};
-use crate::lab::results::explanation::{Cause, CauseKind, LISTED_SHARE_MIN, Part, is_notable};
+use crate::lab::results::explanation::{
+    Cause, CauseKind, Explanation, LISTED_SHARE_MIN, Part, is_notable,
+};
 use crate::lab::results::record::groups_of;
 use crate::lab::summary::criteria::{TIME_TO_ALL, TIME_TO_ALL_P99};
 use crate::lab::summary::row::Row;
@@ -43,13 +45,18 @@ impl Difference<'_> {
             }
             (true, _, None) => format!("{slower} took longer."),
         };
-        first_that_fits(TERM_COUNTS.map(with_counts), SENTENCE_WORDS_MAX)
+        // The two largest differences matter more than what both pay, if they are notable.
+        let is_large = |it: &&Term<'_>| is_notable(it.added(), self.ms[1] - self.ms[0]);
+        let needed_count = self.terms.iter().filter(is_large).count().min(2);
+        let counts = TERM_COUNTS.into_iter().filter(|it| it.0 == 0 || it.1 >= needed_count);
+        first_that_fits(counts.map(with_counts), SENTENCE_WORDS_MAX)
     }
 
-    /// Returns a short list of what the slower row adds, if that is clear and known.
-    pub(in crate::lab) fn added_briefly(&self) -> Option<String> {
-        let lists = [self.added(2)?, self.added(1)?];
-        self.is_clear.then(|| first_that_fits(lists, ENDING_WORDS_MAX))
+    /// Ends a sentence on the slower row with what that adds, if it is clear and known.
+    pub(in crate::lab) fn continue_sentence(&self, opening: &str) -> Option<String> {
+        let sentences =
+            [self.added(2)?, self.added(1)?].map(|it| format!("{opening}, adding {it}."));
+        self.is_clear.then(|| first_that_fits(sentences, SENTENCE_WORDS_MAX))
     }
 
     /// Returns what a term was spent on, without saying by which row.
@@ -65,25 +72,36 @@ impl Difference<'_> {
     }
 
     /// Lists up to `count` terms that are a notable share of the faster row's time.
+    ///
+    /// If peers are among them, it lists only those. The other parts overlap the wait for those peers, as when a copy
+    /// leaves its port while the timer for its resend runs, so removing them would save little.
     fn paid_by_both(&self, count: usize) -> Option<String> {
-        let mut terms = Vec::from_iter(
-            self.terms.iter().filter(|it| is_notable(it.paid_by_both(), self.ms[0])),
-        );
+        let mut terms = Vec::from_iter(self.terms.iter().filter(|it| {
+            is_notable(it.paid_by_both(), self.ms[0])
+                && !matches!(it.subject, Subject::Part(Part::Unaccounted))
+        }));
+        let has_peers = |it: &&Term<'_>| matches!(it.subject, Subject::Causes(_));
+        if terms.iter().any(has_peers) {
+            terms.retain(has_peers);
+        }
         terms.sort_by(|one, other| other.paid_by_both().total_cmp(&one.paid_by_both()));
-        // The mechanism is that of the row that pays less. But a transfer may show in only one row's account.
+        // The mechanism is that of the faster row. But a transfer may show in only one row's account.
         let transferring =
             self.rows.into_iter().find(|row| row.account().is_some_and(|it| it.has_transfer));
-        let phrases = terms.iter().take(count).map(|term| {
-            let row = transferring.unwrap_or(self.rows[usize::from(term.added() < 0.0)]);
-            format!("{} ms {}", short(term.paid_by_both()), purpose(term, row, None))
-        });
+        let row = transferring.unwrap_or(self.rows[0]);
+        let phrases = terms
+            .iter()
+            .take(count)
+            .map(|term| format!("{} ms {}", short(term.paid_by_both()), purpose(term, row, None)));
         Some(listed(phrases, "and")).filter(|it| !it.is_empty())
     }
 
-    /// Lists up to `count` terms in which the rows differ, and the sum of the others.
+    /// Lists up to `count` terms in which the rows differ, and the sum of the others. Beside the largest, a term must
+    /// exceed the noise.
     fn added(&self, count: usize) -> Option<String> {
+        let clear_count = self.terms.iter().filter(|it| it.added() > self.noise_ms).count();
         let amounts = self.terms.iter().map(|term| (term.added(), self.purpose_of_added(term)));
-        list_amounts(amounts.collect(), self.ms, count)
+        list_amounts(amounts.collect(), self.ms, count.min(clear_count.max(1)))
     }
 
     fn purpose_of_added(&self, term: &Term<'_>) -> String {
@@ -102,7 +120,7 @@ impl Difference<'_> {
             // What one row's mechanism takes beyond the other's is not that mechanism.
             (Subject::Part(Part::Distance), _) => "for distance".to_owned(),
             (Subject::Part(Part::Port), _) => "for waits at ports".to_owned(),
-            _ => purpose(term, more, more.explanation().and_then(|it| it.primary())),
+            _ => purpose(term, more, more.explanation()),
         }
     }
 }
@@ -112,8 +130,8 @@ pub(in crate::lab) fn of(row: &Row) -> String {
     let Some(Difference { terms, ms: [ms, _], .. }) = Difference::between(row, row) else {
         return String::new();
     };
-    let primary = row.explanation().and_then(|it| it.primary());
-    let amounts = Vec::from_iter(terms.iter().map(|it| (it.ms[0], purpose(it, row, primary))));
+    let amounts =
+        Vec::from_iter(terms.iter().map(|it| (it.ms[0], purpose(it, row, row.explanation()))));
     let [Some(long), Some(short)] = [2, 1].map(|it| list_amounts(amounts.clone(), [0.0, ms], it))
     else {
         return String::new();
@@ -157,24 +175,28 @@ pub(in crate::lab) fn name_all<'a>(causes: impl IntoIterator<Item = &'a Cause>) 
 }
 
 /// Lists amounts that add up to the difference of `totals_ms`, as in "7.0 ms for a and 2.0 ms for b, minus 1.0 ms for
-/// c". Up to `count` of them keep their words.
+/// other parts". Up to `count` of them keep their words.
+///
+/// A negative amount never does. The slower row may well pay for the same thing, while it waits for something else.
 fn list_amounts(mut amounts: Vec<Amount>, totals_ms: [f64; 2], count: usize) -> Option<String> {
     let places = places_of(totals_ms[1]);
+    // Amounts are counted in units of their last digit, and rounded as they are when they are printed.
     let units = |ms: f64| (ms * 10_f64.powi(places as i32)).round();
-    let whole = units(totals_ms[1]) - units(totals_ms[0]);
+    let [faster, slower] = totals_ms.map(|it| units(short(it).parse().unwrap_or(it)));
+    let whole = slower - faster;
     amounts.iter_mut().for_each(|it| it.0 = units(it.0));
     amounts.retain(|it| it.0 != 0.0);
-    amounts.sort_by(|one, other| other.0.abs().total_cmp(&one.0.abs()));
-    let large_count = amounts.iter().filter(|it| it.0.abs() >= LISTED_SHARE_MIN * whole).count();
+    amounts.sort_by(|one, other| other.0.total_cmp(&one.0));
+    let large_count = amounts.iter().filter(|it| it.0 >= LISTED_SHARE_MIN * whole).count();
     // A single small amount takes no more room than the sum of several.
-    let count =
-        if amounts.len() <= count.min(large_count + 1) { count } else { count.min(large_count) };
-    let has_others = amounts.len() > count;
-    amounts.truncate(count);
+    let has_others = amounts.len() > count.min(large_count + 1) || amounts.last()?.0 < 0.0;
+    if has_others {
+        amounts.truncate(count.min(large_count));
+    }
     let rest = whole - amounts.iter().map(|it| it.0).sum::<f64>();
     match has_others {
         true => amounts.push((rest, "for other parts".to_owned())),
-        false => amounts.first_mut()?.0 += rest,
+        false => amounts[0].0 += rest,
     }
     let [added, saved] = [1.0, -1.0].map(|sign| {
         let phrases = amounts.iter().filter(|it| sign * it.0 > 0.0).map(|(units, purpose)| {
@@ -187,15 +209,17 @@ fn list_amounts(mut amounts: Vec<Amount>, totals_ms: [f64; 2], count: usize) -> 
 }
 
 /// Returns the first of `texts` that has at most so many words, or else the last.
-fn first_that_fits<const N: usize>(texts: [String; N], words_max: usize) -> String {
+fn first_that_fits(texts: impl IntoIterator<Item = String>, words_max: usize) -> String {
+    let texts = Vec::from_iter(texts);
     let fitting = texts.iter().find(|it| it.split(' ').count() <= words_max);
     fitting.or(texts.last()).cloned().unwrap_or_default()
 }
 
-/// Says what `row` spent a term on, as in "for disk syncs". If no peer differs, that is the mechanism.
-fn purpose(term: &Term<'_>, row: &Row, primary: Option<&str>) -> String {
+/// Says what `row` spent a term on, as in "for disk syncs". If no peer differs, that is the mechanism. A peer that
+/// was the primary in `roles` is called so.
+fn purpose(term: &Term<'_>, row: &Row, roles: Option<&Explanation>) -> String {
     let part = match &term.subject {
-        Subject::Causes(causes) => return format!("for {}", name_causes(causes, primary)),
+        Subject::Causes(causes) => return format!("for {}", name_causes(causes, roles)),
         Subject::Part(part) => *part,
     };
     let mechanism = row.account().map(|it| (it.has_transfer, it.hops, it.copies_in_turn));
@@ -214,13 +238,18 @@ fn purpose(term: &Term<'_>, row: &Row, primary: Option<&str>) -> String {
     }
 }
 
-fn name_causes(causes: &[(CauseKind, BTreeSet<&str>)], primary: Option<&str>) -> String {
-    listed(causes.iter().map(|(kind, peers)| name_cause(*kind, peers, primary)), "and")
+fn name_causes(causes: &[(CauseKind, BTreeSet<&str>)], roles: Option<&Explanation>) -> String {
+    listed(causes.iter().map(|(kind, peers)| name_cause(*kind, peers, roles)), "and")
 }
 
-fn name_cause(kind: CauseKind, peers: &BTreeSet<&str>, primary: Option<&str>) -> String {
+fn name_cause(kind: CauseKind, peers: &BTreeSet<&str>, roles: Option<&Explanation>) -> String {
     let name = |peer: &&str| {
-        format!("{}{}", if Some(*peer) == primary { "the primary " } else { "" }, printable(peer))
+        let role = match roles {
+            Some(run) if run.primary() == Some(peer) => "the primary ",
+            Some(run) if run.former_primary.as_deref() == Some(peer) => "the former primary ",
+            _ => "",
+        };
+        format!("{role}{}", printable(peer))
     };
     let (singular, plural) = match kind {
         CauseKind::Disk => ("slow disk", "slow disks of"),

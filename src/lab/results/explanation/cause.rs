@@ -131,12 +131,17 @@ impl<'a> Charges<'a> {
 
     fn cause(&self, kind: CauseKind, writes: &[&Followed], scale: f64) -> Option<Cause> {
         let alike = Vec::from_iter(self.suspects.iter().copied().filter(|it| it.kind == kind));
-        let longest = |is_charged: &dyn Fn(&Suspect) -> bool| -> f64 {
-            let charged = |path| charge(path, &alike, is_charged);
-            writes.iter().map(|it| it.paths.iter().map(charged).fold(0.0, f64::max)).sum()
-        };
         // Parallel paths hide each other, so a peer is judged by the path on which it takes longest.
-        let weights = Vec::from_iter(alike.iter().map(|own| longest(&|it| it.ends == own.ends)));
+        let longest = |write: &Followed, is_charged: &dyn Fn(&Suspect) -> bool| {
+            write.paths.iter().map(|path| charge(path, &alike, is_charged)).fold(0.0, f64::max)
+        };
+        // Slower writes count too, because they put these writes at their rank.
+        let least_ms = writes.iter().map(|it| it.critical().ms).reduce(f64::min)?;
+        let as_slow = self.all_writes.iter().filter(|it| it.critical().ms >= least_ms);
+        let weights = Vec::from_iter(alike.iter().map(|own| {
+            let share = |it: &Followed| longest(it, &|it| it.ends == own.ends) / it.critical().ms;
+            as_slow.clone().map(share).sum::<f64>()
+        }));
         let heaviest = weights.iter().copied().reduce(f64::max)?;
         let named = alike.iter().zip(weights).filter(|(_, ms)| is_notable(*ms, heaviest));
         let named = Vec::from_iter(named.map(|(suspect, _)| suspect));
@@ -146,13 +151,14 @@ impl<'a> Charges<'a> {
         peers.sort();
         let charged = |it: &&Followed| charge(it.critical(), &self.suspects, &|it| it.kind == kind);
         let critical: f64 = writes.iter().map(charged).sum();
+        let anywhere: f64 = writes.iter().map(|it| longest(it, &|_| true)).sum();
         Some(Cause {
             kind,
             value: rounded(percentile(named.iter().map(|it| it.value), 50)?),
             slows_median: false,
             others_ms: self.median_without(&ends).filter(|_| !peers.is_empty()),
             ms: Some(rounded(scale * critical)),
-            hidden_ms: rounded(scale * (longest(&|_| true) - critical)),
+            hidden_ms: rounded(scale * (anywhere - critical)),
             peers,
         })
     }
