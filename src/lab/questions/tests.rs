@@ -155,7 +155,7 @@ fn modes_says_what_both_pay_and_what_makes_the_difference() {
         (
             far_eve_with_syncs(70.0),
             "82.0",
-            "Both pay 10.0 ms for eve's distance; strong mode adds 70.0 ms for disk syncs and 1.0 ms for 2 more messages.",
+            "Both pay 10.0 ms for eve's distance; strong mode adds 70.0 ms for disk syncs and 1.0 ms for other parts.",
         ),
         (
             accounted(1, json!({"distance": 11.1}), &[("distance", "eve", 10.1, 0.0)]),
@@ -166,7 +166,7 @@ fn modes_says_what_both_pay_and_what_makes_the_difference() {
             accounted(1, json!({"distance": 1, "unaccounted": 4}), &[]),
             "5.00",
             "Both pay 1.00 ms for the distance of one message; eventual mode adds 10.0 ms for eve's distance, minus 4.0 ms \
-             not accounted for.",
+             for other parts.",
         ),
         // Without dan's port, strong mode would still wait for eve.
         (
@@ -182,8 +182,8 @@ fn modes_says_what_both_pay_and_what_makes_the_difference() {
                 &[],
             ),
             "22.0",
-            "Strong mode adds 10.0 ms for distance, 4.0 ms for disk syncs and 7.0 ms for other parts, minus 10.0 ms for \
-             eve's distance.",
+            "Both pay 11.0 ms for the distance of one message; strong mode adds 4.0 ms for disk syncs and 7.0 ms for \
+             other parts.",
         ),
     ] {
         let times =

@@ -73,7 +73,7 @@ impl Difference<'_> {
 
     /// Lists up to `count` terms that are a notable share of the faster row's time.
     ///
-    /// If peers are among them, it lists only those. The other parts overlap the wait for those peers, as when a copy
+    /// If either row waits long for some peers, it lists only peers. The other parts overlap the wait for those peers, as when a copy
     /// leaves its port while the timer for its resend runs, so removing them would save little.
     fn paid_by_both(&self, count: usize) -> Option<String> {
         let mut terms = Vec::from_iter(self.terms.iter().filter(|it| {
@@ -81,18 +81,19 @@ impl Difference<'_> {
                 && !matches!(it.subject, Subject::Part(Part::Unaccounted))
         }));
         let has_peers = |it: &&Term<'_>| matches!(it.subject, Subject::Causes(_));
-        if terms.iter().any(has_peers) {
+        let is_long = |it: &Term<'_>| (0..2).any(|row| is_notable(it.ms[row], self.ms[row]));
+        if self.terms.iter().filter(has_peers).any(is_long) {
             terms.retain(has_peers);
         }
         terms.sort_by(|one, other| other.paid_by_both().total_cmp(&one.paid_by_both()));
-        // The mechanism is that of the faster row. But a transfer may show in only one row's account.
+        // The mechanism is that of the faster row. But a transfer's round trips may show in only one row's account.
         let transferring =
             self.rows.into_iter().find(|row| row.account().is_some_and(|it| it.has_transfer));
-        let row = transferring.unwrap_or(self.rows[0]);
-        let phrases = terms
-            .iter()
-            .take(count)
-            .map(|term| format!("{} ms {}", short(term.paid_by_both()), purpose(term, row, None)));
+        let phrases = terms.iter().take(count).map(|term| {
+            let is_distance = matches!(term.subject, Subject::Part(Part::Distance));
+            let row = transferring.filter(|_| is_distance).unwrap_or(self.rows[0]);
+            format!("{} ms {}", short(term.paid_by_both()), purpose(term, row, None))
+        });
         Some(listed(phrases, "and")).filter(|it| !it.is_empty())
     }
 

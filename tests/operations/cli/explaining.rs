@@ -125,8 +125,8 @@ fn a_planted_cause_is_named_with_its_peer() {
     for (planted, flags, words) in [
         ("link = [{ from = 1, to = 3, latency = '10ms' }]", "", "the long link between n2 and n4"),
         ("link = [{ from = 0, to = 4, latency = '20ms' }]", "", "n1 and n5"),
-        ("link = [{ from = 0, to = '*', latency = '10ms' }]", "", "primary n1's distance"),
-        ("link = [{ from = 0, to = '*', latency = '20ms' }]", "", "primary n1's distance"),
+        ("link = [{ from = 0, to = '*', latency = '10ms' }]", "", "n1's distance"),
+        ("link = [{ from = 0, to = '*', latency = '20ms' }]", "", "n1's distance"),
         (
             "link = [{ from = '0-2', to = '3-4', latency = '20ms' }]",
             "",
@@ -146,6 +146,11 @@ fn a_planted_cause_is_named_with_its_peer() {
             let has_narrow_port = planted.contains("bit/s");
             assert_eq!(text.contains("narrow "), has_narrow_port, "seed {seed}: {text}");
             assert!(text.contains(words) && page.contains(words), "seed {seed}, {planted}: {text}");
+            // Strong mode pays more for n1 only until the primary has moved away from it.
+            let added = text.split_once(" mode adds ").and_then(|it| it.1.split(". ").next());
+            if let Some(added) = added.filter(|it| it.contains("n1's distance")) {
+                assert!(added.contains("primary n1's distance"), "seed {seed}, {planted}: {text}");
+            }
         }
     }
 }

@@ -401,7 +401,7 @@ fn assert_is_explained(seeds: &[u64]) {
 
 #[test]
 fn what_is_blamed_matters_and_what_matters_is_named() {
-    check_all((0..24).filter(|seed| *seed != HIDDEN_ROUND_TRIPS));
+    check_all((0..60).filter(|seed| *seed != HIDDEN_ROUND_TRIPS));
 }
 
 /// `QUORUMOR_TEST_SEED` sets the first of `QUORUMOR_TEST_SEEDS` seeds.
@@ -413,11 +413,11 @@ fn many_networks_are_explained() {
     check_all(first..first + number("QUORUMOR_TEST_SEEDS", 500));
 }
 
-/// One cause would take the other's place (2121, 2160), two of three peers are far (2170), or one peer loses a few more
+/// One cause would take the other's place (2121, 2160, 7046), two of three peers are far (2170), or one peer loses a few more
 /// packets by chance (4442).
 #[test]
 fn what_only_looks_like_the_cause_is_not_blamed() {
-    assert_eq!(tally([2_121, 2_160, 2_170, 4_442].into_iter()).faults, [""; 0]);
+    assert_eq!(tally([2_121, 2_160, 2_170, 4_442, 7_046].into_iter()).faults, [""; 0]);
 }
 
 #[test]
@@ -425,12 +425,11 @@ fn two_narrow_uplinks_of_three_are_named() {
     assert_is_explained(&[3_426]);
 }
 
-/// A real cause is named, but a narrow port takes its place once it is removed: the peer with that port then stays the
-/// primary (4150, 5211), or the port takes most of the time that resends took (4585).
+/// Lost packets are named, but without them a narrow port takes most of the time that resends took.
 #[test]
 #[ignore = "a known fault"]
 fn known_fault_a_cause_is_blamed_that_a_narrow_port_would_replace() {
-    assert_is_explained(&[4_150, 4_585, 5_211]);
+    assert_is_explained(&[4_585]);
 }
 
 /// 200 kB reach 20 nodes in 4.1 ms, of which 3.6 ms are said to be waits at ports of 1 Gbit/s. With faster ports, the
@@ -439,6 +438,13 @@ fn known_fault_a_cause_is_blamed_that_a_narrow_port_would_replace() {
 #[ignore = "a known fault"]
 fn known_fault_round_trips_replace_the_waits_at_ports() {
     assert_eq!(tally([HIDDEN_ROUND_TRIPS].into_iter()).faults, [""; 0]);
+}
+
+/// Strong mode is said to add 0.55 ms for distance, but its messages also wait behind the value at a narrow downlink.
+#[test]
+#[ignore = "a known fault"]
+fn known_fault_a_wait_is_named_that_overlaps_another() {
+    assert_eq!(tally([7_044].into_iter()).faults, [""; 0]);
 }
 
 /// A voter proposes when a digest happens to arrive (2290), or after it has waited for a far primary (3276).

@@ -6,13 +6,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::account::Part;
+use super::account::{LISTED_SHARE_MIN, Part};
 use super::flight::Flights;
 use super::path::{Followed, Path, Segment};
 use super::suspect::Suspect;
 use crate::lab::results::statistics::{percentile, rounded};
 
-/// A cause slows the median if it takes this fraction of it.
+/// A cause slows the median if it takes this fraction of it, or if it takes some and the median would be shorter by
+/// this fraction without it.
 const MEDIAN_SHARE_MIN: f64 = 1.0 / 3.0;
 
 /// A time is worth naming if it is this fraction of another.
@@ -107,17 +108,35 @@ impl<'a> Charges<'a> {
     /// median, so does any other that is notable, hidden or not.
     pub(super) fn of_median(&self, typical: &[&Followed], median_ms: f64) -> Vec<Cause> {
         let mut causes = self.causes(typical, median_ms);
-        let is_slowed = causes.first().and_then(|it| it.ms) >= Some(MEDIAN_SHARE_MIN * median_ms);
+        let is_decisive = |cause: &Cause| {
+            let share = cause.ms.unwrap_or(0.0) / median_ms;
+            share >= MEDIAN_SHARE_MIN
+                || share >= LISTED_SHARE_MIN
+                    && self.gain_without(cause.kind, 50) >= MEDIAN_SHARE_MIN
+        };
+        let is_slowed = causes.iter().any(is_decisive);
         for cause in &mut causes {
-            cause.slows_median = is_slowed && is_notable(cause.longest_ms(), median_ms);
+            cause.slows_median =
+                is_decisive(cause) || is_slowed && is_notable(cause.longest_ms(), median_ms);
         }
         causes
     }
 
-    /// Returns the cause that takes most of the time of the `slowest` writes, if one does.
+    /// Returns the largest cause of the `slowest` writes, if the p99 would be under half as long without it.
     pub(super) fn of_tail(&self, slowest: &[&Followed]) -> Option<Cause> {
         let largest = self.causes(slowest, 1.0).into_iter().next()?;
-        (largest.ms > Some(0.5)).then_some(Cause { ms: None, hidden_ms: 0.0, ..largest })
+        let is_decisive = self.gain_without(largest.kind, 99) > 0.5;
+        is_decisive.then_some(Cause { ms: None, hidden_ms: 0.0, ..largest })
+    }
+
+    /// Returns the fraction by which a percentile of the finished writes would fall without the charges of one kind.
+    /// Other paths and other writes may then take the place of those that it shortens.
+    fn gain_without(&self, kind: CauseKind, percent: u32) -> f64 {
+        let finished = self.all_writes.iter().filter(|it| it.critical().ms.is_finite());
+        let shortened = |path: &Path| path.ms - charge(path, &self.suspects, kind);
+        let without = finished.clone().map(|it| it.paths.iter().map(shortened).fold(0.0, f64::max));
+        let with = percentile(finished.map(|it| it.critical().ms), percent);
+        with.zip(percentile(without, percent)).map_or(0.0, |(with, without)| 1.0 - without / with)
     }
 
     /// Returns the causes that take any time of the `writes`, the largest first. The writes' time counts as `whole_ms`.
@@ -132,14 +151,14 @@ impl<'a> Charges<'a> {
     fn cause(&self, kind: CauseKind, writes: &[&Followed], scale: f64) -> Option<Cause> {
         let alike = Vec::from_iter(self.suspects.iter().copied().filter(|it| it.kind == kind));
         // Parallel paths hide each other, so a peer is judged by the path on which it takes longest.
-        let longest = |write: &Followed, is_charged: &dyn Fn(&Suspect) -> bool| {
-            write.paths.iter().map(|path| charge(path, &alike, is_charged)).fold(0.0, f64::max)
+        let longest = |write: &Followed, suspects: &[Suspect]| {
+            write.paths.iter().map(|path| charge(path, suspects, kind)).fold(0.0, f64::max)
         };
         // Slower writes count too, because they put these writes at their rank.
         let least_ms = writes.iter().map(|it| it.critical().ms).reduce(f64::min)?;
         let as_slow = self.all_writes.iter().filter(|it| it.critical().ms >= least_ms);
         let weights = Vec::from_iter(alike.iter().map(|own| {
-            let share = |it: &Followed| longest(it, &|it| it.ends == own.ends) / it.critical().ms;
+            let share = |it: &Followed| longest(it, &[*own]) / it.critical().ms;
             as_slow.clone().map(share).sum::<f64>()
         }));
         let heaviest = weights.iter().copied().reduce(f64::max)?;
@@ -149,9 +168,9 @@ impl<'a> Charges<'a> {
         let names = self.flights.conversation.peers.iter().map(|it| it.name.clone()).enumerate();
         let mut peers = Vec::from_iter(names.filter(|it| ends.contains(&it.0)).map(|it| it.1));
         peers.sort();
-        let charged = |it: &&Followed| charge(it.critical(), &self.suspects, &|it| it.kind == kind);
+        let charged = |it: &&Followed| charge(it.critical(), &self.suspects, kind);
         let critical: f64 = writes.iter().map(charged).sum();
-        let anywhere: f64 = writes.iter().map(|it| longest(it, &|_| true)).sum();
+        let anywhere: f64 = writes.iter().map(|it| longest(it, &alike)).sum();
         Some(Cause {
             kind,
             value: rounded(percentile(named.iter().map(|it| it.value), 50)?),
@@ -174,13 +193,13 @@ impl<'a> Charges<'a> {
     }
 }
 
-/// Returns the time of a path that is charged to some of the `suspects`. A segment is charged only to the suspect that
+/// Returns the time of a path that is charged to the `suspects` of one kind. A segment is charged only to the suspect that
 /// lengthens it most, so no time counts twice.
-fn charge(path: &Path, suspects: &[Suspect], is_charged: &dyn Fn(&Suspect) -> bool) -> f64 {
+fn charge(path: &Path, suspects: &[Suspect], kind: CauseKind) -> f64 {
     let of_segment = |segment: &Segment| {
         let added = suspects.iter().map(|it| (it, it.adds(segment)));
         let (suspect, ms) = added.max_by(|one, other| one.1.total_cmp(&other.1))?;
-        is_charged(suspect).then_some(ms)
+        (suspect.kind == kind).then_some(ms)
     };
     path.segments.iter().filter_map(of_segment).fold(0.0, |sum, ms| sum + ms)
 }

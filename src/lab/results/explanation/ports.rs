@@ -99,12 +99,14 @@ impl Ports {
     }
 
     /// Returns for each of a flight's ports the fraction of its wait that this port's rate explains, and that the fastest
-    /// ports would save.
+    /// ports would save. If both ports are narrow, only the one at which values wait longer counts.
     pub(super) fn avoidable(&self, flight: &Flight, queues: &Queues) -> [f64; 2] {
         let bytes = SIDES.map(|side| queues.bytes_passed(flight, side));
         let saved = flight.port - self.least_wait(flight, queues);
+        let waits = self.narrow_waits(flight);
         SIDES.map(|side| {
             let port = self.by_side[side][flight.ends()[side]];
+            let port = port.filter(|_| waits[side] >= waits[opposite(side)]);
             let explained = port.map_or(0.0, |it| ALIKE_FACTOR * it.ms_per_byte * bytes[side]);
             if saved > 0.0 { explained.min(saved) / flight.port } else { 0.0 }
         })

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::account::Part;
 use super::cause::CauseKind;
 use super::flight::{Flights, NOISE_MS};
 use super::path::Segment;
@@ -45,7 +46,12 @@ impl Suspect {
             CauseKind::Link => (from && to, 1.0 - self.remains),
             _ => (from || to, 1.0 - self.remains),
         };
-        if is_involved && segment.part == self.kind.part() { segment.ms * fraction } else { 0.0 }
+        // A round can overtake a push that is still travelling. The write has then waited because of the distance too.
+        let has_overtaken = self.kind.part() == Part::Distance
+            && segment.part == Part::Round
+            && segment.ms < self.value;
+        let is_affected = is_involved && (segment.part == self.kind.part() || has_overtaken);
+        if is_affected { segment.ms * fraction } else { 0.0 }
     }
 
     fn at(kind: CauseKind, peer: usize, value: f64, remains: f64) -> Self {
