@@ -237,7 +237,10 @@ async fn heal_cut(script: &Script) -> Result<(), Error> {
     }
     let is_higher = winner.stamp.lamport > loser.stamp.lamport;
     let rule = if is_higher { "the higher number wins" } else { "the writer's id broke the tie" };
-    let order = if is_last {
+    let order = if !cluster.is_local() {
+        // The machines' clocks may differ, so this does not claim an order.
+        ". Which was written last plays no part"
+    } else if is_last {
         ". It was also written last, which plays no part"
     } else {
         ", although it was not written last"

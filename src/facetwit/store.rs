@@ -175,7 +175,9 @@ pub(crate) async fn lost_comments(
 ) -> Option<(u32, Vec<(Comment, Version)>)> {
     let held = held_comments(cluster, profile).await.into_iter();
     let (id, newest) = held.max_by_key(|(_, it)| it.version.stamp)?;
-    let newest_age = Duration::from_micros(now_us().saturating_sub(newest.written_us));
+    // A comment of an earlier release has no time.
+    let written_us = Some(newest.written_us).filter(|it| *it > 0).unwrap_or_else(now_us);
+    let newest_age = Duration::from_micros(now_us().saturating_sub(written_us));
     let mut conflicts = cluster.conflicts_of(&profile_key("comment", profile).ok()?).await.list;
     // A comment may have lost to an earlier one of the newest's writer, if that arrived first.
     conflicts.retain(|it| it.winner.version.stamp == newest.version.stamp || it.age < newest_age);

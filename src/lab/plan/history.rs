@@ -20,7 +20,8 @@ const WRITES_PER_BURST: usize = 2;
 const READS_PER_WRITE: usize = 3;
 
 /// The phase has a third as many operations as the load, of which a quarter are writes. It issues its writes in a
-/// twelfth of the load's time, and so at the load's rate. This keeps it under a fifth of a run, also in processor time.
+/// twelfth of the load's time, and so at the load's rate. This keeps it under a fifth of a run, also in processor time,
+/// unless a write and a read after it alone take longer than that.
 const LOAD_WRITES_PER_BURST: usize = 3 * WRITES_PER_BURST * (1 + READS_PER_WRITE);
 const LOAD_TIME_DIVISOR: u32 = 12;
 

@@ -3,8 +3,10 @@
 
 use super::with_fixed_phrase;
 use crate::lab::format::{grouped, listed, short};
+use crate::lab::plan::point::Guarantee;
 use crate::lab::results::linearizability::{Access, Finding, Linearizability, Witness};
 use crate::lab::results::lost_write::{LostWrite, StampedWrite};
+use crate::lab::summary::criteria::STALE_READ_SHARE;
 use crate::lab::summary::row::{Row, split_by};
 use crate::text::{counted, printable};
 
@@ -34,7 +36,10 @@ pub(in crate::lab) fn paragraphs(rows: &[Row], subject: &[&Row]) -> Vec<(&'stati
                     true if row.runs[0].relies_on_rounds() => " with rounds alone".to_owned(),
                     _ => String::new(),
                 };
-                format!("was not linearizable{place}: {}", describe_witness(witness))
+                // In the table, a session's reads follow their own client's write.
+                let is_session = row.conditions.guarantee == Some(Guarantee::Session);
+                let reader = if is_session { " to another client" } else { "" };
+                format!("was not linearizable{place}: {}{reader}", describe_witness(witness))
             }
             Some(_) => "was not linearizable either".to_owned(),
             None => checks.describe_count()?,
@@ -100,11 +105,15 @@ impl<'a> Checks<'a> {
     fn describe_count(&self) -> Option<String> {
         let (undecided, runs) = (self.runs_with(Finding::Undecided), self.0.len());
         if undecided == runs {
-            let text = "is undecided, because no read certainly followed an acknowledged write";
+            let text = "is undecided: no read certainly followed an acknowledged write, or the checker gave up";
             return (runs > 0).then(|| text.to_owned());
         }
         let count = self.sum(|it| if it.finding == Finding::Undecided { 0 } else { it.operations });
-        let mut text = format!("had no violation in {} operations", grouped(Some(count as f64)));
+        // The load has more reads than the history, and judges them without allowing for the clocks' error.
+        let has_stale_reads = |(row, _): &(&Row, _)| STALE_READ_SHARE.value(row) > Some(0.0);
+        let is_in_doubt = !self.is_promised() && self.0.iter().any(has_stale_reads);
+        let finding = if is_in_doubt { "no certain violation" } else { "no violation" };
+        let mut text = format!("had {finding} in {} operations", grouped(Some(count as f64)));
         // The count must not seem to cover a failure or a cut that only the load has met.
         if self.0.iter().any(|(row, it)| row.runs[0].fault_timeline.is_some() && it.seconds > 0.0) {
             text += " after the load";
@@ -115,7 +124,9 @@ impl<'a> Checks<'a> {
                 short(self.clock_error_ms())
             );
         }
-        if !self.is_promised() {
+        if is_in_doubt {
+            text += ", although the load had stale reads";
+        } else if !self.is_promised() {
             text += ", but does not promise that";
         }
         if undecided > 0 {
@@ -193,6 +204,7 @@ mod tests {
     use crate::lab::results::linearizability::tests::{inverted_reads, stale_read};
     use crate::lab::results::run::Run;
     use crate::lab::results::run::tests::sample_run;
+    use crate::lab::results::staleness::StaleReads;
 
     /// Returns the paragraph on runs of one row with these checks.
     fn text(consistency: Consistency, checks: &[Linearizability]) -> String {
@@ -228,6 +240,18 @@ mod tests {
              the check was undecided in 1 of 2 runs. Its history also has 2 refused writes and 1 write of unknown outcome."
         );
         assert!(text(Consistency::Strong, &[stale_read([20, 20])]).contains("mode is undecided"));
+    }
+
+    #[test]
+    fn a_history_without_a_witness_does_not_deny_the_load_s_stale_reads() {
+        let linearizability = Some(Linearizability { is_promised: false, ..stale_read([5, 5]) });
+        let stale_reads = Some(StaleReads { reads: 10, stale: 5 });
+        let runs = [Run { linearizability, stale_reads, ..sample_run(0, 1) }];
+        let text = paragraphs(&Row::group(&runs), &[]).remove(0).1;
+        assert!(
+            text.contains("no certain violation") && text.ends_with("had stale reads."),
+            "{text}"
+        );
     }
 
     #[test]

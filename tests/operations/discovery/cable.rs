@@ -160,8 +160,8 @@ fn the_command_s_own_machine_may_be_cut_off_for_long() {
     let (said, runs) = result(&mut world, 0);
     let steps = [
         "ada is cut off from all others.",
-        "Now plug ada in again.",
-        "Still waiting: plug ada in again within",
+        "Now plug every cable in again.",
+        "Still waiting: plug every cable in again within",
         "ada is back, and has caught up.",
     ];
     let places = steps.map(|words| said.find(words));

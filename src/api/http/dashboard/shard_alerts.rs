@@ -72,9 +72,12 @@ pub(super) fn collect(
         let text = format!(
             "No quorum for {shards} at {member_names}: reads and writes there are refused."
         );
-        let remedy =
-            format!("{heal_remedy} If most voters are lost for good, run `quorumor recover`.");
-        add("shard-no-quorum", text, remedy);
+        let last_resort = if map.list.iter().any(|it| it.health == Health::NoQuorum) {
+            " If most voters are lost for good, run `quorumor recover`."
+        } else {
+            ""
+        };
+        add("shard-no-quorum", text, format!("{heal_remedy}{last_resort}"));
     }
     if let Some((shards, down_members)) =
         affected_shards_and_members(&|it| it.health == Health::UnderReplicated, &is_down)

@@ -144,12 +144,14 @@ impl Guide {
         let Some(announced_at) = self.announced_at else {
             return Some("Still waiting for a machine to drop out.".to_owned());
         };
-        let names = match unheard.len() {
-            0 => return None,
-            _ if self.is_everybody(unheard) => self.names[COORDINATOR].clone(),
-            _ => listed(unheard.iter().map(|peer| self.names[*peer].clone()), "and"),
-        };
+        let names = listed(unheard.iter().map(|peer| self.names[*peer].clone()), "and");
         let action = match self.duty {
+            _ if unheard.is_empty() => return None,
+            // The coordinator cannot tell whether its own cable is out, or all the others.
+            Duty::Cut if unheard.len() == self.other_count => {
+                "plug every cable in again".to_owned()
+            }
+            _ if self.is_everybody(unheard) => format!("bring {} back", self.names[COORDINATOR]),
             Duty::Cut => format!("plug {names} in again"),
             _ => format!("bring {names} back"),
         };
@@ -195,6 +197,11 @@ mod tests {
                 "660 cyd is back, and has caught up.",
             ]
         );
+    }
+
+    #[test]
+    fn no_cable_is_named_if_all_the_others_may_be_out() {
+        assert_eq!(transcript(Duty::Cut, [10..60, 12..70])[1], "45 Now plug every cable in again.");
     }
 
     #[test]

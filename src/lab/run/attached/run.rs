@@ -32,7 +32,7 @@ use crate::lab::results::explanation::Evidence;
 use crate::lab::results::faults::{FaultTimeline, TimedRead};
 use crate::lab::results::lost_write::LostWrite;
 use crate::lab::results::record::{
-    Costs, DeliveryHop, History, Measured, NodeEnd, Observed, ReachedBy, Recorder,
+    Costs, DeliveryHop, History, Measured, NodeEnd, Observed, ReachedBy, Recorder, Trace,
 };
 use crate::lab::results::run::Run;
 use crate::lab::results::staleness::Read;
@@ -87,9 +87,11 @@ impl Load {
         timeline: &FaultTimeline,
         names: &[String],
     ) -> Option<LostWrite> {
-        LostWrite::find(timeline, &self.history, names, |write| {
-            write.ack.is_some_and(|(_, stamp)| self.losers.contains(&(write.planned.key, stamp)))
-        })
+        LostWrite::find(timeline, &self.history, names, |write| self.has_lost_conflict(write))
+    }
+
+    pub(super) fn has_lost_conflict(&self, write: &Trace) -> bool {
+        write.ack.is_some_and(|(_, stamp)| self.losers.contains(&(write.planned.key, stamp)))
     }
 }
 

@@ -344,9 +344,7 @@ impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
         for (peer, _) in history.arrivals_by_node.iter().filter(|_| point.cuts_network) {
             machines[*peer].cut_off = std::mem::take(&mut machines[*peer].down);
         }
-        let has_lost_conflict = |write: &Trace| {
-            write.ack.is_some_and(|(_, stamp)| load.losers.contains(&(write.planned.key, stamp)))
-        };
+        let has_lost_conflict = |write: &Trace| load.has_lost_conflict(write);
         let (records, has_converged) = ((history, &load.reads[..]), result.unfinished == 0);
         FaultTimeline::new(machines, seconds, &primaries, records, has_lost_conflict, has_converged)
     }
