@@ -165,8 +165,7 @@ fn modes_says_what_both_pay_and_what_makes_the_difference() {
         (
             accounted(1, json!({"distance": 1, "unaccounted": 4}), &[]),
             "5.00",
-            "Both pay 1.00 ms for the distance of one message; eventual mode adds 10.0 ms for eve's distance, minus 4.0 ms \
-             for other parts.",
+            "Eventual mode adds 10.0 ms for eve's distance, minus 4.0 ms for other parts.",
         ),
         // Without dan's port, strong mode would still wait for eve.
         (
@@ -175,6 +174,7 @@ fn modes_says_what_both_pay_and_what_makes_the_difference() {
             "Both pay 10.0 ms for dan's narrow downlink and eve's distance; strong mode adds 5.0 ms for dan's narrow \
              downlink and eve's distance.",
         ),
+        // Strong mode has not recognized eve, but spends as much on distance. So it does not pay less for her.
         (
             accounted(
                 1,
@@ -182,8 +182,8 @@ fn modes_says_what_both_pay_and_what_makes_the_difference() {
                 &[],
             ),
             "22.0",
-            "Both pay 11.0 ms for the distance of one message; strong mode adds 4.0 ms for disk syncs and 7.0 ms for \
-             other parts.",
+            "Strong mode adds 4.0 ms for disk syncs, 3.0 ms for either distance or busy processors and 4.0 ms for other \
+             parts.",
         ),
     ] {
         let times =
