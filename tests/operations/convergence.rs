@@ -240,7 +240,7 @@ fn forwarding_and_the_commit_count_and_the_reply_does_not() {
     });
     assert!(refused > 60_000.0, "{refused} ms");
     view(first, "no bars", |it| {
-        it["spread"]["failed"] == true && it["spread"]["arrived_ms"] == json!({})
+        it["spread"]["untracked"] == "refused" && it["spread"]["arrived_ms"] == json!({})
     });
     await_infinite_header(first);
 }
