@@ -448,6 +448,13 @@ fn known_fault_a_wait_is_named_that_overlaps_another() {
     assert_eq!(tally([7_044, 7_046].into_iter()).faults, [""; 0]);
 }
 
+/// A far peer slows the stripes of 1 MB among the others, whose time then counts as waits at ports.
+#[test]
+#[ignore = "a known fault"]
+fn known_fault_a_far_peer_that_slows_the_stripes_is_not_named() {
+    assert_is_explained(&[8_081, 8_089, 8_094]);
+}
+
 /// A voter proposes when a digest happens to arrive (2290), or after it has waited for a far primary (3276).
 #[test]
 fn a_voter_s_waits_are_accounted_for() {
