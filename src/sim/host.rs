@@ -244,6 +244,7 @@ impl Replica {
             is_stopping: false,
             is_disk_full: false,
             shortage_reason: None,
+            awaits_space: false,
         };
         agent.as_mut().map(|agent| run(agent, &mut context))
     }

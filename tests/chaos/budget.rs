@@ -79,6 +79,47 @@ fn forwarded_writes_are_not_refused() {
     overwrites_go_on(2, 32 << 20, (440, 50_000), &[SHARDS, "--replicas=1", "--voters=1"]);
 }
 
+/// Another program takes the free space of a shard's only replica. Returns the refusals of the other node's writes.
+fn forward_beside_a_full_disk(flags: &[&str], full_for: Duration) -> Vec<String> {
+    let site = Site::sealed(2, 32 << 20);
+    let nodes = start(&site, "interval", &[flags, &[SHARDS, "--replicas=1", "--voters=1"]].concat());
+    overwrite(&nodes[0], 400, 50_000, 400);
+    std::thread::scope(|scope| {
+        let other_program = scope.spawn(|| {
+            site.fill(1);
+            std::thread::sleep(full_for);
+            site.make_room(1);
+        });
+        let numbers = (0..400).cycle().take_while(|_| !other_program.is_finished());
+        let paced = numbers.inspect(|_| std::thread::sleep(Duration::from_millis(20)));
+        paced.map(|number| add(&nodes[0], number)).filter(|reply| reply != "OK").collect()
+    })
+}
+
+#[test]
+fn forwarded_writes_wait_for_space_that_returns() {
+    sealed::run(TAKES, || {
+        let refusals = forward_beside_a_full_disk(&[], Duration::from_secs(2));
+        assert_eq!(refusals.first(), None);
+    });
+}
+
+#[test]
+fn forwarded_writes_wait_for_space_that_returns_in_strong_mode() {
+    sealed::run(TAKES, || {
+        let refusals = forward_beside_a_full_disk(&[STRONG], Duration::from_secs(2));
+        assert_eq!(refusals.first(), None);
+    });
+}
+
+#[test]
+fn forwarded_writes_are_told_of_space_that_stays_away() {
+    sealed::run(TAKES, || {
+        let refusals = forward_beside_a_full_disk(&[], Duration::from_secs(7));
+        assert!(refusals.first().is_some_and(|it| it.starts_with("MISCONF")), "{refusals:?}");
+    });
+}
+
 #[test]
 fn large_values_are_overwritten() {
     overwrites_go_on(2, 64 << 20, (20, 1 << 20), &[]);

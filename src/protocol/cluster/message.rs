@@ -105,7 +105,7 @@ pub(crate) enum Decline {
     Moved,
     /// It cannot answer now, so the sender should try another replica. Despite the name, there are several causes: it
     /// is catching up, has halted, does not know the mode or has no handshake with a voter, or its node is shutting
-    /// down.
+    /// down or waits for disk space.
     Loading,
     /// It lacks earlier writes of the sender, such as those in [`Batch::after`].
     Behind,

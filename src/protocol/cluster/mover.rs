@@ -236,6 +236,7 @@ mod tests {
                 is_stopping: false,
                 is_disk_full: false,
                 shortage_reason: None,
+                awaits_space: false,
             };
             Mover::new(1).advance_hand_over(&mut step, &placement, &mut outbox);
             assert_eq!(outbox.is_empty(), left_out);

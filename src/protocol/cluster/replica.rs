@@ -45,6 +45,8 @@ pub(crate) struct ReplicaContext<'a> {
     pub(crate) is_disk_full: bool,
     /// Why the node refuses writes that add data, while it still accepts others, such as deletes.
     pub(crate) shortage_reason: Option<&'a str>,
+    /// Whether both reasons come from a lack of space that may pass, for which the node's own clients wait.
+    pub(crate) awaits_space: bool,
 }
 
 /// An input to a replica's agent.

@@ -352,7 +352,8 @@ fn decline_if_unwritable(
         // has closed.
         return Some(Decline::Loading);
     }
-    Some(Decline::Unwritable(reason.to_owned()))
+    // The sender tries for longer than a node waits for space, so it gets the reason if the space does not return.
+    Some(if cx.awaits_space { Decline::Loading } else { Decline::Unwritable(reason.to_owned()) })
 }
 
 /// Whether this replica forwards requests to voters and has links to some, but has completed a handshake with none of

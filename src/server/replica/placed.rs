@@ -167,6 +167,9 @@ impl Replica {
         // The reasons, if any, why all writes are refused, and why writes that add data are refused.
         let (refusal, shortage) = (self.unwritable_reason(), self.routed_refusal());
         let is_stopping = refusal.is_some() && !self.host.is_serving();
+        let is_disk_full = refusal.is_some() && self.is_disk_full();
+        let awaits_space =
+            shortage.is_some() && !self.is_short_of_space() && (refusal.is_none() || is_disk_full);
         Some(run(
             agent,
             &mut ReplicaContext {
@@ -176,8 +179,9 @@ impl Replica {
                 wall: wall(),
                 unwritable_reason: refusal.as_deref(),
                 is_stopping,
-                is_disk_full: refusal.is_some() && self.is_disk_full(),
+                is_disk_full,
                 shortage_reason: shortage.as_deref(),
+                awaits_space,
             },
         ))
     }

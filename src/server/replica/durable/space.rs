@@ -113,7 +113,7 @@ impl Replica {
         Some(self.durable.as_ref().filter(|it| it.is_short_of_space())?.shortage_text())
     }
 
-    /// Like `shortage_refusal`, but also while the lack of space may pass. A routed write cannot wait for that.
+    /// Like `shortage_refusal`, but also while the lack of space may pass. A routed write waits at its sender then.
     #[inline]
     pub(crate) fn routed_refusal(&self) -> Option<String> {
         Some(self.durable.as_ref().filter(|it| it.journal.space().is_lacking())?.shortage_text())
