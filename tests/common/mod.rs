@@ -475,15 +475,10 @@ pub(crate) struct HungDisk {
 impl HungDisk {
     /// Holds up every sync of a node from now on.
     pub(crate) fn of(node: &NodeProcess) -> Self {
-        Self::delaying(node.id(), Duration::from_secs(3_600))
-    }
-
-    /// Holds up every sync of a process for `delay` only.
-    pub(crate) fn delaying(process: u32, delay: Duration) -> Self {
-        let id = process.to_string();
+        let id = node.id().to_string();
         let mut strace = needs::tool("strace");
         strace.args(["-f", "-q", "-o", "/dev/null", "-p", &id, "--trace=fsync,fdatasync,pwritev2"]);
-        strace.arg(format!("--inject=fsync,fdatasync,pwritev2:delay_enter={}", delay.as_micros()));
+        strace.arg("--inject=fsync,fdatasync,pwritev2:delay_enter=3600000000");
         let tracer = strace.stdin(Stdio::null()).stderr(Stdio::null()).spawn();
         let mut hung = Self { tracer: tracer.expect("strace starts") };
         let is_traced = |thread: io::Result<fs::DirEntry>| {

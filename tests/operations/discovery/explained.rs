@@ -6,14 +6,13 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::World;
 use super::attach::{NAMES, cluster, compare, plain, report};
 use crate::amounts::Answer;
-use crate::common::{HungDisk, eventually, finish, succeed};
+use crate::common::{PROGRAM, eventually, finish, succeed};
 
 const SHORT: &str = "7402 --runs 1";
 const NARROW: &str = "root tbf rate 2mbit burst 3k latency 200ms";
@@ -115,14 +114,30 @@ fn lossy_peer() -> Trial {
     Box::new(move || names(&world, "--values 4kb --writes 200 --rate 50", "loss", "dan"))
 }
 
+/// Five nodes whose disks [`delay_syncs`] can slow down.
+fn cluster_with_slow_disks() -> World {
+    cluster(5, |world, name| {
+        let (preload, secret) = (world.preload("slow_disk"), world.secret("secret"));
+        let flags = ["--secret-file", &secret, "--allow-faults"];
+        world.launch(name, &["env", &preload, PROGRAM], &flags);
+    })
+}
+
+fn delay_syncs(world: &World, machines: &[&str], ms: u32) {
+    for machine in machines {
+        fs::write(world.folder.path().join(machine).join("slow-disk"), ms.to_string()).unwrap();
+    }
+}
+
 /// Another voter may take over from a slow primary, so each run slows down the present one.
 fn slow_disk() -> Trial {
-    let world = cluster(5, plain);
+    let world = cluster_with_slow_disks();
     succeed(world.quorumor("ada").args(["mode", "strong"]));
     Box::new(move || {
         let slow = primary(&world);
-        let _disk = HungDisk::delaying(world.process(slow), Duration::from_millis(40));
+        delay_syncs(&world, &[slow], 40);
         let is_named = names(&world, "--writes 100 --rate 50 --html ours.html", "disk", slow);
+        delay_syncs(&world, &[slow], 0);
         let page = fs::read_to_string(world.folder.path().join("ours.html")).unwrap();
         is_named && page.contains("s slow disk") && page.contains("\ndisk sync\n")
     })
@@ -137,11 +152,11 @@ fn is_named(trial: &Trial) {
 #[test]
 fn both_modes_pay_for_a_far_peer_and_strong_mode_adds_slow_disks() {
     const LOAD: &str = "--writes 30 --rate 15";
-    let world = cluster(5, |world, name| world.start(name, "secret", &["--allow-faults"]));
+    let world = cluster_with_slow_disks();
     succeed(world.quorumor("ada").args(["link", "set", "dan", "--latency", "20ms"]));
-    let disks = NAMES.map(|it| HungDisk::delaying(world.process(it), Duration::from_millis(15)));
+    delay_syncs(&world, &NAMES, 15);
     let with_both = subtract(&world, LOAD, "distance");
-    drop(disks);
+    delay_syncs(&world, &NAMES, 0);
     let far = subtract(&world, LOAD, "distance");
     assert_saves(
         with_both.difference() - far.difference(),

@@ -88,7 +88,11 @@ impl World {
     fn preload(&self, name: &str) -> String {
         let source = format!("{}/tests/operations/discovery/{name}.c", env!("CARGO_MANIFEST_DIR"));
         let library = self.folder.path().join(format!("{name}.so"));
-        succeed(tool("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).args([&source, "-ldl"]));
+        // Running nodes may have loaded it.
+        if !library.exists() {
+            let mut cc = tool("cc");
+            succeed(cc.args(["-shared", "-fPIC", "-o"]).arg(&library).args([&source, "-ldl"]));
+        }
         format!("LD_PRELOAD={}", library.display())
     }
 
