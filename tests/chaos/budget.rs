@@ -82,7 +82,8 @@ fn forwarded_writes_are_not_refused() {
 /// Another program takes the free space of a shard's only replica. Returns the refusals of the other node's writes.
 fn forward_beside_a_full_disk(flags: &[&str], full_for: Duration) -> Vec<String> {
     let site = Site::sealed(2, 32 << 20);
-    let nodes = start(&site, "interval", &[flags, &[SHARDS, "--replicas=1", "--voters=1"]].concat());
+    let nodes =
+        start(&site, "interval", &[flags, &[SHARDS, "--replicas=1", "--voters=1"]].concat());
     overwrite(&nodes[0], 400, 50_000, 400);
     std::thread::scope(|scope| {
         let other_program = scope.spawn(|| {

@@ -10,12 +10,12 @@ timed() {
   { { set +e; time (set -e; "${@:2}" >&3 2>&4); } 2>&1 | tee -a "$logs/times.log"; } 3>&1 4>&2
 }
 
-# start NAME NICENESS COMMAND...
+# start NAME POLICY COMMAND...: with the policy `idle`, a job yields to any other process at once. `other` is the usual one.
 start() {
-  local name=$1 niceness=$2
+  local name=$1 policy=$2
   mkdir -p "$logs"
   (
-    renice -n "$niceness" -p "$BASHPID" >/dev/null || true
+    chrt "--$policy" --pid 0 "$BASHPID" || true
     timed "$name" "${@:3}"
   ) >"$logs/$name.log" 2>&1 </dev/null &
   background[$name]=$!
