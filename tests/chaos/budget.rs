@@ -5,7 +5,9 @@ use std::time::Duration;
 use crate::common::{NodeProcess, Reply, eventually};
 use crate::sealed;
 use crate::site::Site;
-use crate::space::{SHARDS, STRONG, TAKES, add, await_refusal, await_writes, fill, refusal, start};
+use crate::space::{
+    SHARDS, STRONG, TAKES, add, await_refusal, await_writes, fill, non_voter, refusal, start,
+};
 
 /// Writes `count` values of `value_bytes` to `key_count` keys, from four clients. None may be refused.
 pub(crate) fn overwrite(node: &NodeProcess, key_count: usize, value_bytes: usize, count: usize) {
@@ -79,45 +81,50 @@ fn forwarded_writes_are_not_refused() {
     overwrites_go_on(2, 32 << 20, (440, 50_000), &[SHARDS, "--replicas=1", "--voters=1"]);
 }
 
-/// Another program takes the free space of a shard's only replica. Returns the refusals of the other node's writes.
-fn forward_beside_a_full_disk(flags: &[&str], full_for: Duration) -> Vec<String> {
-    let site = Site::sealed(2, 32 << 20);
-    let nodes =
-        start(&site, "interval", &[flags, &[SHARDS, "--replicas=1", "--voters=1"]].concat());
-    overwrite(&nodes[0], 400, 50_000, 400);
+/// Another program takes the free space of all nodes but the writer's: first for a moment, and then for good.
+fn forwarded_writes_wait_for_space(site: &Site, nodes: &[NodeProcess], writer: usize, keys: usize) {
+    let others = || (0..nodes.len()).filter(|it| *it != writer);
+    let mut replies = (0..keys).cycle().map(|number| add(&nodes[writer], number));
+    replies.by_ref().take(keys).for_each(|reply| assert_eq!(reply, "OK"));
+    let mut paced = replies.inspect(|_| std::thread::sleep(Duration::from_millis(20)));
     std::thread::scope(|scope| {
         let other_program = scope.spawn(|| {
-            site.fill(1);
-            std::thread::sleep(full_for);
-            site.make_room(1);
+            others().for_each(|it| site.fill(it));
+            std::thread::sleep(Duration::from_millis(1_500));
+            others().for_each(|it| site.make_room(it));
         });
-        let numbers = (0..400).cycle().take_while(|_| !other_program.is_finished());
-        let paced = numbers.inspect(|_| std::thread::sleep(Duration::from_millis(20)));
-        paced.map(|number| add(&nodes[0], number)).filter(|reply| reply != "OK").collect()
-    })
+        while !other_program.is_finished() {
+            assert_eq!(paced.next().as_deref(), Some("OK"));
+        }
+    });
+    others().for_each(|it| site.fill(it));
+    eventually("a refusal", || paced.next().filter(|it| it.starts_with("MISCONF")));
 }
 
-#[test]
-fn forwarded_writes_wait_for_space_that_returns() {
+fn routed_writes_wait_for_space(flags: &[&str]) {
     sealed::run(TAKES, || {
-        let refusals = forward_beside_a_full_disk(&[], Duration::from_secs(2));
-        assert_eq!(refusals.first(), None);
+        let site = Site::sealed(2, 32 << 20);
+        let flags = [flags, &[SHARDS, "--replicas=1", "--voters=1"]].concat();
+        forwarded_writes_wait_for_space(&site, &start(&site, "interval", &flags), 0, 400);
     });
 }
 
 #[test]
-fn forwarded_writes_wait_for_space_that_returns_in_strong_mode() {
-    sealed::run(TAKES, || {
-        let refusals = forward_beside_a_full_disk(&[STRONG], Duration::from_secs(2));
-        assert_eq!(refusals.first(), None);
-    });
+fn routed_writes_wait_for_space_that_may_return() {
+    routed_writes_wait_for_space(&[]);
 }
 
 #[test]
-fn forwarded_writes_are_told_of_space_that_stays_away() {
+fn routed_writes_wait_for_space_that_may_return_in_strong_mode() {
+    routed_writes_wait_for_space(&[STRONG]);
+}
+
+#[test]
+fn writes_of_a_non_voter_wait_for_space_that_may_return() {
     sealed::run(TAKES, || {
-        let refusals = forward_beside_a_full_disk(&[], Duration::from_secs(7));
-        assert!(refusals.first().is_some_and(|it| it.starts_with("MISCONF")), "{refusals:?}");
+        let site = Site::sealed(4, 32 << 20);
+        let nodes = start(&site, "interval", &[STRONG, "--voters=3"]);
+        forwarded_writes_wait_for_space(&site, &nodes, non_voter(&nodes), 200);
     });
 }
 

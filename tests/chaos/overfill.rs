@@ -9,7 +9,7 @@ use crate::budget::overwrite;
 use crate::common::{NodeProcess, Reply, eventually, finish, quorumor};
 use crate::sealed;
 use crate::site::Site;
-use crate::space::{SHARDS, STRONG, TAKES, add, await_refusal, await_writes, start};
+use crate::space::{SHARDS, STRONG, TAKES, add, await_refusal, await_writes, non_voter, start};
 
 /// Adds keys from twelve clients, spread over the nodes, until each client is refused for lack of space.
 fn fill_from_all(nodes: &[NodeProcess], value_bytes: usize) {
@@ -91,11 +91,7 @@ fn a_member_with_an_ample_disk_cannot_block_the_voters() {
     sealed::run(TAKES, || {
         let site = Site::sealed(4, 16 << 20);
         let nodes = start(&site, "interval", &[STRONG, "--voters=3"]);
-        let has_no_vote = |node: &NodeProcess| {
-            let status = node.status();
-            (0..3).all(|it| status["strong"]["voters"][it]["node"] != status["node"])
-        };
-        let member = nodes.iter().position(has_no_vote).expect("one of four");
+        let member = non_voter(&nodes);
         site.resize(member, 4 << 30);
         // It measures its disk every second.
         thread::sleep(Duration::from_millis(1_500));

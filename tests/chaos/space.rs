@@ -27,6 +27,15 @@ pub(crate) fn start(site: &Site, durability: &str, flags: &[&str]) -> Vec<NodePr
     nodes
 }
 
+/// Returns the index of a node that is none of the three voters.
+pub(crate) fn non_voter(nodes: &[NodeProcess]) -> usize {
+    let has_no_vote = |node: &NodeProcess| {
+        let status = node.status();
+        (0..3).all(|it| status["strong"]["voters"][it]["node"] != status["node"])
+    };
+    nodes.iter().position(has_no_vote).expect("a node without a vote")
+}
+
 /// Writes 48 KiB under a key of its own.
 pub(crate) fn add(node: &NodeProcess, number: usize) -> String {
     let value = format!("{number}{}", ".".repeat(48 << 10));

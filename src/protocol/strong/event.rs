@@ -190,5 +190,7 @@ pub(crate) enum Disk {
     Writable,
     /// The disk is low on space, and accepts only writes that add no data.
     LowSpace,
+    /// The same, but the space may return in a moment. Other writes are sent again instead of being refused.
+    AwaitsSpace,
     Unwritable,
 }

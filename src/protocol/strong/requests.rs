@@ -316,7 +316,7 @@ impl Requests {
     pub(crate) fn admit(&mut self, now: Time, requester: Requester, call: Call) -> Option<Call> {
         let disk_refuses = || match self.disk {
             Disk::Writable => false,
-            Disk::LowSpace => Task::needs_disk_space(&call.operation),
+            Disk::LowSpace | Disk::AwaitsSpace => Task::needs_disk_space(&call.operation),
             Disk::Unwritable => may_write(&call),
         };
         if let Requester::Peer(peer, ..) = requester

@@ -49,7 +49,9 @@ impl Replica {
     pub(super) fn disk(&self) -> Disk {
         match &self.durable {
             Some(durable) if !durable.is_open() || durable.is_stalled() => Disk::Unwritable,
-            Some(durable) if durable.journal.space().is_lacking() => Disk::LowSpace,
+            Some(durable) if durable.journal.space().is_lacking() => {
+                if durable.is_short_of_space() { Disk::LowSpace } else { Disk::AwaitsSpace }
+            }
             _ => Disk::Writable,
         }
     }
