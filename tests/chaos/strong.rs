@@ -149,9 +149,7 @@ fn cluster(site: &Site, mode: Mode) -> Vec<NodeProcess> {
 
 /// Carries steps out in a sealed room, in strong mode, and judges.
 fn withstands(size: usize, steps: impl FnOnce(&Site) -> Vec<Step>) {
-    // Each restart replays the journal, so faster clients would mostly lengthen the time between two faults.
-    let load = Load { pace: Duration::from_millis(10), ..load(3 * size) };
-    withstands_under(size, load, steps);
+    withstands_under(size, load(3 * size), steps);
 }
 
 /// The same, with other clients.
