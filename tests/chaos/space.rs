@@ -27,13 +27,15 @@ pub(crate) fn start(site: &Site, durability: &str, flags: &[&str]) -> Vec<NodePr
     nodes
 }
 
-/// Returns the index of a node that is none of the three voters.
+fn is_voter(node: &NodeProcess) -> bool {
+    let status = node.status();
+    let voters = status["strong"]["voters"].as_array().expect("a list of voters");
+    voters.iter().any(|it| it["node"] == status["node"])
+}
+
+/// Returns the index of a node without a vote.
 pub(crate) fn non_voter(nodes: &[NodeProcess]) -> usize {
-    let has_no_vote = |node: &NodeProcess| {
-        let status = node.status();
-        (0..3).all(|it| status["strong"]["voters"][it]["node"] != status["node"])
-    };
-    nodes.iter().position(has_no_vote).expect("a node without a vote")
+    nodes.iter().position(|it| !is_voter(it)).expect("a node without a vote")
 }
 
 /// Writes 48 KiB under a key of its own.
@@ -200,10 +202,8 @@ fn growth_that_no_voter_takes_is_refused(voter_count: usize) {
     sealed::run(TAKES, || {
         let site = Site::sealed(voter_count + 1, DISK_BYTES);
         let nodes = start(&site, "interval", &[STRONG, &format!("--voters={voter_count}")]);
-        let (voters, others): (Vec<_>, Vec<_>) = (0..nodes.len()).partition(|index| {
-            let status = nodes[*index].status();
-            (0..voter_count).any(|it| status["strong"]["voters"][it]["node"] == status["node"])
-        });
+        let (voters, others): (Vec<_>, Vec<_>) =
+            (0..nodes.len()).partition(|index| is_voter(&nodes[*index]));
         let member = &nodes[others[0]];
         add_much(member);
         for voter in &voters {
