@@ -1,4 +1,5 @@
-// The tests use the system's Chromium, so Playwright downloads no browser.
+// The tests use the system's Chromium, so Playwright downloads no browser. Its headless shell renders pages with the same
+// engine as the whole browser, for little more than half of the CPU time.
 
 import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
@@ -6,9 +7,9 @@ import { defineConfig } from "@playwright/test";
 
 const chromium = (process.env.PATH ?? "")
   .split(delimiter)
-  .map((folder) => join(folder, "chromium"))
+  .map((folder) => join(folder, "chromium-headless-shell"))
   .find((path) => existsSync(path));
-if (!chromium) throw new Error("chromium is not on PATH: install Debian's chromium package");
+if (!chromium) throw new Error("chromium-headless-shell is not on PATH: install Debian's package of that name");
 
 export default defineConfig({
   testMatch: "*.spec.js",

@@ -5,7 +5,7 @@ use crate::common::needs::{installed, require, tool};
 
 #[test]
 fn the_pages_work_in_chromium() {
-    require("chromium");
+    require("chromium-headless-shell");
     let mut playwright = tool("node");
     playwright.arg(installed("tests/browser/node_modules/@playwright/test/cli.js")).arg("test");
     playwright.current_dir(installed("tests/browser")).env("QUORUMOR_BIN", PROGRAM);
