@@ -15,3 +15,7 @@ pub mod protocol;
 pub mod sim;
 #[path = "../src/text.rs"]
 mod text;
+
+/// The program's allocator, with which simulations run faster.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

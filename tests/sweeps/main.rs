@@ -16,3 +16,7 @@ mod scripted;
 mod sentences;
 mod source;
 mod stripes;
+
+/// The program's allocator, with which simulations run faster.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
