@@ -27,7 +27,7 @@ use crate::lock::Mutex;
 use crate::protocol::model::id::NodeId;
 
 /// The text with which this check's refusal begins, and by which it is recognized. The refusal has no close code of its
-/// own, because a peer at wire level 30 prints the message only for a code that it knows.
+/// own, because a peer of an earlier release prints the message only for a code that it knows.
 pub(super) const FOREIGN_DATA_PREFIX: &str = "foreign data directory";
 
 /// The maximum number of member ids in a `ClusterInfo`. Both ends send their lowest ids, so that two similar rosters

@@ -569,7 +569,7 @@ mod tests {
     fn a_peer_that_is_too_old_is_told_to_start_with_the_newer_release() {
         // The hello of 0.1.0, with wire level 20 (0x14).
         let theirs = b"qrmr\x01\x14\x96\xa4blue\xa5alpha\x07\xc2\xc4\x00\x00";
-        let facts = "wire level 30 is in use, but node 'alpha' speaks at most 20";
+        let facts = "wire level 31 is in use, but node 'alpha' speaks at most 20";
         let ours = Hello::from_bytes(theirs, Levels::BUILD).unwrap_err().message;
         assert_eq!(ours, format!("{facts}; {UPGRADE_ADVICE}"));
         for message in [ours, format!("{facts}; upgrade the older node, one release at a time")] {

@@ -49,7 +49,7 @@ fn every_scenario_with_large_values_passes() {
 #[ignore = "needs the optimised build of tests/run"]
 fn the_seed_chooses_the_wire_level() {
     for (seed, flag) in
-        [(CURRENT_LEVEL_SEED, "--wire-level 31"), (PREVIOUS_LEVEL_SEED, "--wire-level 30")]
+        [(CURRENT_LEVEL_SEED, "--wire-level 32"), (PREVIOUS_LEVEL_SEED, "--wire-level 31")]
     {
         let mut traces: [Story; 3] = Default::default();
         trial::run(scenario::SCENARIOS[0].plan(seed, Some(1)), Some(&mut traces[0]));

@@ -76,9 +76,7 @@ pub(crate) trait MemberRpc {
             nodes.iter().map(|node| (*node, Request::Cluster(member::Command::Snapshot)));
         let responses = self.call_all(requests.collect()).await?.each.into_iter();
         Ok(Vec::from_iter(responses.map(|response| match response?.0 {
-            Response::Cluster(Ok(
-                CommandOutput::Snapshot(snapshot) | CommandOutput::MeasuredSnapshot(snapshot, _),
-            )) => Some(*snapshot),
+            Response::Cluster(Ok(CommandOutput::MeasuredSnapshot(snapshot, _))) => Some(*snapshot),
             _ => None,
         })))
     }

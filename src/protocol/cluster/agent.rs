@@ -125,10 +125,10 @@ pub(crate) struct NodeAgent {
 }
 
 impl Draft {
-    /// Returns the incarnation and wire level with which routes issue tickets. Returns `None` if the node has no
-    /// control shard, as in a simulation with a fixed placement.
-    pub(crate) fn ticket_settings(&self) -> Option<(u64, u8)> {
-        (self.level > 0).then_some((self.incarnation, self.level))
+    /// Returns the incarnation with which routes issue tickets. Returns `None` if the node has no control shard, as in
+    /// a simulation with a fixed placement.
+    pub(crate) fn ticket_incarnation(&self) -> Option<u64> {
+        (self.level > 0).then_some(self.incarnation)
     }
 
     /// Returns the placement of `shard` for editing. Panics if the table lacks that shard.

@@ -81,9 +81,9 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
         }
     }
     // The routes give tickets to the strong writes that they forward.
-    if let Some((incarnation, level)) = draft.ticket_settings() {
+    if let Some(incarnation) = draft.ticket_incarnation() {
         for shard in host.routed() {
-            host.with_route(shard, |route, _| route.enable_tickets(incarnation, level));
+            host.with_route(shard, |route, _| route.enable_tickets(incarnation));
         }
     }
     // Publish a changed table last. Otherwise a route could follow it to this node's replica before that replica has

@@ -87,8 +87,7 @@ pub(crate) enum CallKind {
     OrderedRead,
     /// A read that may be answered from the replica's own data, even if that is stale.
     StaleRead,
-    /// A delete of keys that every replica has declined. In eventual mode, one with a full disk takes it now. From wire
-    /// level 31.
+    /// A delete of keys that every replica has declined. In eventual mode, one with a full disk takes it now.
     UrgentDelete,
 }
 

@@ -20,9 +20,7 @@ pub(crate) struct NodeReport {
     /// The version of the placement table that the node follows.
     pub(crate) version: u64,
     pub(crate) replicas: BTreeMap<ShardId, ReplicaReport>,
-    /// A node of 0.11.0 sends none until it has learned the wire level.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    condition: Option<Condition>,
+    condition: Condition,
 }
 
 /// Facts that can keep a live node from taking part in shard moves.
@@ -76,7 +74,7 @@ impl NodeReport {
     ) -> Self {
         let loading = replicas.iter().filter(|(_, it)| it.is_loading).map(|(id, _)| *id).collect();
         let condition = Condition { links: control.peers().collect(), unwritable, loading };
-        Self { version, replicas, condition: Some(condition) }
+        Self { version, replicas, condition }
     }
 }
 
@@ -112,7 +110,7 @@ impl Reports {
 
     /// Returns a node's `Condition`, or `None` if the node has not answered.
     pub(crate) fn condition(&self, node: NodeId) -> Option<&Condition> {
-        self.0.get(&node)?.condition.as_ref()
+        self.0.get(&node).map(|report| &report.condition)
     }
 
     pub(crate) fn replica(&self, node: NodeId, shard: ShardId) -> Option<&ReplicaReport> {

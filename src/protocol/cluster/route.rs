@@ -45,7 +45,6 @@ use crate::protocol::command::task::Task;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::hedge_delay::HedgeDelay;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_31;
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::{doubt, slack};
@@ -147,8 +146,6 @@ pub(crate) struct Route<T> {
     ticket_issuer: Issuer,
     /// This node's term in the shard; `None` until `enable_tickets`.
     term: Option<Term>,
-    /// The cluster's wire level.
-    level: u8,
     hedge_delay: HedgeDelay,
     transfers: ShardTransfers,
     /// Whether, at the last tick, a batch had gone unanswered for half the hedge delay.
@@ -333,7 +330,6 @@ impl<T> Route<T> {
             incarnation: None,
             ticket_issuer: Issuer::default(),
             term: None,
-            level: 0,
             hedge_delay: HedgeDelay::default(),
             transfers: ShardTransfers::new(transfers, shard),
             hedges_soon: false,
@@ -444,10 +440,10 @@ impl<T> Route<T> {
     }
 
     /// From now on, gives tickets to strong writes that go to other nodes, so that they can be retried if their replica
-    /// is lost. Batches then also carry a term. `level` is the cluster's wire level.
-    pub(crate) fn enable_tickets(&mut self, incarnation: u64, level: u8) {
+    /// is lost. Batches then also carry a term.
+    pub(crate) fn enable_tickets(&mut self, incarnation: u64) {
         self.term.get_or_insert_default();
-        (self.incarnation, self.level) = (Some(incarnation), level);
+        self.incarnation = Some(incarnation);
     }
 
     /// Counts a batch as in flight, and sends it.
@@ -616,7 +612,7 @@ impl<T> Route<T> {
                 };
                 if has_no_replica_left {
                     if !needs_space {
-                        let may_repeat = !pending.is_in_doubt && self.level >= LEVEL_31;
+                        let may_repeat = !pending.is_in_doubt;
                         let calls = Arc::make_mut(&mut pending.calls);
                         calls.iter_mut().for_each(|call| mark_urgent_once(call, may_repeat));
                     }

@@ -32,12 +32,16 @@ use crate::msgpack;
 use crate::protocol::model::cell::Cells;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::{LEVEL_MAX, LEVEL_MIN};
+use crate::protocol::model::level::LEVEL_MAX;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Extent, Limit, Reader, Store};
 
 /// The first byte of a tagged task: MessagePack's `false`, which no encoded operation or restore batch starts with.
 const TAG: u8 = 0xc2;
+
+/// The level in a copy's task that has none yet. A context's fields are positional, so `is_copy` needs a level before
+/// it. This one is fixed, so that the task means the same whichever release encodes it.
+const ROUTED_COPY_LEVEL: u8 = 30;
 
 /// A request to a shard.
 #[derive(Clone, PartialEq, Debug)]
@@ -411,8 +415,7 @@ impl<'a> Task<'a> {
         if let Some(operation) = self.plain_operation() {
             return operation.encode();
         }
-        // The context's fields are positional, so `is_copy` needs a level before it.
-        let level = self.context.level.or(self.context.is_copy.then_some(LEVEL_MIN));
+        let level = self.context.level.or(self.context.is_copy.then_some(ROUTED_COPY_LEVEL));
         self.encode_tagged(level, is_out_of_memory)
     }
 
@@ -614,5 +617,7 @@ mod tests {
         for bytes in [copy.encode(IS_OUT_OF_MEMORY), copy.encode_at(LEVEL_MAX, IS_OUT_OF_MEMORY)] {
             assert!(Task::decode(&bytes).unwrap().context.is_copy);
         }
+        let routed = copy.encode(IS_OUT_OF_MEMORY);
+        assert_eq!(Task::decode(&routed).unwrap().context.level, Some(30), "as 0.12.0 encodes it");
     }
 }

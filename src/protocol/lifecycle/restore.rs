@@ -275,7 +275,7 @@ pub(crate) fn select_missing(
 }
 
 /// Returns false for a deadline cell that is not to be restored, because it is not the key's `visible_ttl`. Turns that
-/// one into the shared deadline: its origin does not write it, and the cluster may be below wire level 31.
+/// one into the shared deadline, because its origin does not write it.
 pub(crate) fn keep_as_shared_ttl(
     stamp: Stamp,
     cell: &mut CellWrite,

@@ -5,14 +5,10 @@
 //! derive the same cells from them, however much later it does so.
 
 /// The lowest level of this build, which is that of the previous release.
-pub(crate) const LEVEL_MIN: u8 = 30;
-
-/// The level of 0.12.0. It adds capped starts of TTLs, the query for a member's clients, and the `MergeRules` for
-/// deletes, TTLs and counts.
-pub(crate) const LEVEL_31: u8 = 31;
+pub(crate) const LEVEL_MIN: u8 = 31;
 
 /// The highest level of this build.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_31;
+pub(crate) const LEVEL_MAX: u8 = 32;
 
 /// The level of stored data that names none.
 pub(crate) const LEVEL_FIRST: u8 = 21;
@@ -31,3 +27,6 @@ pub(crate) const LEVEL_LATE_WRITES: u8 = 24;
 
 /// From this level, an asynchronous flush affects the new keys of only its own database.
 pub(crate) const LEVEL_FLUSH_PER_DATABASE: u8 = 25;
+
+/// From this level, commands choose their cells by the `MergeRules` for deletes, TTLs and counts.
+pub(crate) const LEVEL_MERGE_RULES: u8 = 31;

@@ -352,7 +352,6 @@ pub(crate) struct Header {
     pub(crate) cutoffs: Vec<Author>,
     /// Relative TTLs count from this time, or from the log's if that is later.
     pub(crate) ttl_start: WallTime,
-    /// From wire level 31.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) limits: Option<Box<Limits>>,
 }

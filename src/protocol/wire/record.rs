@@ -35,9 +35,9 @@ use crate::protocol::model::version::VersionVector;
 /// The version of the record format, stored at the start of every incarnation. Older versions can be read too.
 pub(crate) const RECORD_VERSION: u32 = 3;
 
-/// The version that a backup names if it may have the cells of wire level 31, which older releases would misread. Its
-/// records are encoded alike. A data directory needs no such version, because it records its level.
-pub(crate) const RECORD_VERSION_AT_LEVEL_31: u32 = 4;
+/// The version that a backup names, because releases before 0.12.0 would misread some of its cells. Its records are
+/// encoded alike. A data directory needs no such version, because it records its wire level.
+pub(crate) const BACKUP_RECORD_VERSION: u32 = 4;
 
 /// The largest buffer that is kept for reuse. It is many times the size of a batch of clients' writes.
 const REUSED_BYTES_MAX: usize = 1 << 20;

@@ -1,6 +1,6 @@
 //! [`Relayed`], the encoding of an [`Outcome`] between nodes, and the conversions in both directions.
 //!
-//! Wire level 30 has no place for some parts of an outcome, and only this file knows that. It drops the details of
+//! Wire level 31 has no place for some parts of an outcome, and only this file knows that. It drops the details of
 //! failures, sends most failures as an error reply, and packs pub/sub effects into the answer.
 
 use serde::{Deserialize, Serialize};
@@ -138,7 +138,7 @@ mod tests {
     use crate::protocol::command::context::Effects;
 
     #[test]
-    fn effects_are_relayed_in_the_form_of_level_30() {
+    fn effects_are_relayed_in_the_form_of_level_31() {
         let is_shard_channel = false;
         let published = vec![(b"c".to_vec().into(), b"m".to_vec().into(), is_shard_channel)];
         let effects = Some(Box::new(Effects { published, blocked: None }));

@@ -37,12 +37,9 @@ use crate::protocol::lifecycle::restore::{
     BackedUp, BackupHistory, RestoreRefused, Restored, cells,
 };
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_31;
 use crate::protocol::store::Cursor;
 use crate::protocol::strong::BackupSource;
-use crate::protocol::wire::record::{
-    Append, RECORD_VERSION, RECORD_VERSION_AT_LEVEL_31, RecordError,
-};
+use crate::protocol::wire::record::{Append, BACKUP_RECORD_VERSION, RecordError};
 use crate::server::host::identity::IDENTITY_BLOB;
 use crate::server::rpc::transfer::Slice;
 use crate::storage::{
@@ -156,7 +153,7 @@ pub enum RestoreError {
     Backup(#[from] BackupError),
     /// Its records are of a newer version.
     #[error(
-        "the backup has records of version {found}, this program knows version {RECORD_VERSION_AT_LEVEL_31}: use \
+        "the backup has records of version {found}, this program knows version {BACKUP_RECORD_VERSION}: use \
          the newer program that made it ({by})"
     )]
     NewerRecords {
@@ -233,7 +230,7 @@ impl BackupDecoder {
                 BackupPart::About(bytes) => {
                     let about: About =
                         serde_json::from_slice(&bytes).map_err(RestoreError::About)?;
-                    if about.records > RECORD_VERSION_AT_LEVEL_31 {
+                    if about.records > BACKUP_RECORD_VERSION {
                         let (found, by) = (about.records, about.version);
                         return Err(RestoreError::NewerRecords { found, by });
                     }
@@ -342,10 +339,9 @@ impl Backup {
             Some(_) => BackupSource::default(),
             None => admin.replicas.home.lock().shard().backup_source(),
         };
-        let level = admin.replicas.home.lock().shard().state().level().get();
         let about = About {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            records: if level < LEVEL_31 { RECORD_VERSION } else { RECORD_VERSION_AT_LEVEL_31 },
+            records: BACKUP_RECORD_VERSION,
             cluster: config.cluster.clone(),
             node: admin.host.id.to_string(),
             name: config.name.clone(),

@@ -87,7 +87,6 @@ impl Cluster {
     /// Returns what the dashboard shows of a member, if it responds.
     pub(crate) async fn snapshot(&self, peer: NodeId) -> Option<Snapshot> {
         match self.call(peer, Command::Snapshot).await {
-            Ok(CommandOutput::Snapshot(snapshot)) => Some(*snapshot),
             Ok(CommandOutput::MeasuredSnapshot(snapshot, links)) => {
                 Some(Snapshot { links, ..*snapshot })
             }

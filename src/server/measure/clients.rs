@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_31;
 use crate::server::admin::Admin;
 use crate::server::admin::members::MemberState;
 use crate::server::redis::Redis;
@@ -81,11 +80,11 @@ pub(super) async fn check_none(admin: &Admin, session: u64) -> Result<(), String
     ))
 }
 
-/// A member's clients, or why it has not reported them.
+/// A member's clients, or `None` if it has not answered.
 struct Report {
     node: NodeId,
     name: String,
-    clients: Result<Clients, &'static str>,
+    clients: Option<Clients>,
 }
 
 async fn ask_members(admin: &Admin, session: u64) -> Vec<Report> {
@@ -95,13 +94,9 @@ async fn ask_members(admin: &Admin, session: u64) -> Vec<Report> {
     let ask = |node: NodeId, name: String| {
         let host = Arc::clone(host);
         task::spawn(async move {
-            let clients = if host.net().link_level(node).is_some_and(|level| level < LEVEL_31) {
-                Err("cannot report its clients below wire level 31")
-            } else {
-                match host.call(node, Request::Probe(session, Command::Clients)).await {
-                    Some(Response::Probe(Ok(Outcome::Clients(clients)))) => Ok(clients),
-                    _ => Err("does not answer"),
-                }
+            let clients = match host.call(node, Request::Probe(session, Command::Clients)).await {
+                Some(Response::Probe(Ok(Outcome::Clients(clients)))) => Some(clients),
+                _ => None,
             };
             Report { node, name, clients }
         })
@@ -118,18 +113,18 @@ async fn ask_members(admin: &Admin, session: u64) -> Vec<Report> {
 fn describe(before: &[Report], now: &[Report]) -> Vec<String> {
     let clause = |Report { node, name, clients }: &Report| {
         let earlier = before.iter().find(|it| it.node == *node);
-        let earlier_activity = earlier.and_then(|it| it.clients.ok()).map_or(0, |it| it.activity);
+        let earlier_activity = earlier.and_then(|it| it.clients).map_or(0, |it| it.activity);
         Some(match clients {
-            Err(why) => format!("{name} {why}"),
-            Ok(Clients { connections, oldest: Some(address), .. }) => {
+            None => format!("{name} does not answer"),
+            Some(Clients { connections, oldest: Some(address), .. }) => {
                 let oldest = if *connections > 1 { ", the oldest" } else { "" };
                 format!("{name} has {}{oldest} from {address}", counted(*connections, "connection"))
             }
-            Ok(Clients { is_embedded: true, .. }) => format!("{name} is embedded in a program"),
-            Ok(Clients { activity, .. }) if *activity != earlier_activity => {
+            Some(Clients { is_embedded: true, .. }) => format!("{name} is embedded in a program"),
+            Some(Clients { activity, .. }) if *activity != earlier_activity => {
                 format!("{name} has just served a request")
             }
-            Ok(_) => return None,
+            Some(_) => return None,
         })
     };
     now.iter().filter_map(clause).collect()

@@ -287,7 +287,6 @@ impl Replica {
     pub(in crate::server) fn receive_sampling(&self, peer: NodeId, message: Sampling) {
         let now = self.host.now();
         match message {
-            Sampling::Held { id, waited } => self.record_response(id, peer, waited, Duration::ZERO),
             Sampling::Arrived { id, waited, ago } => self.record_response(id, peer, waited, ago),
             Sampling::Watch { id, dot } => {
                 self.convergence.add_arrival_request(ArrivalRequest {

@@ -79,8 +79,6 @@ pub(crate) enum Command {
 /// The result of a [`Command`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum CommandOutput {
-    /// Sent only by a node of 0.11.0 that has not learned the wire level yet.
-    Snapshot(Box<Snapshot>),
     Replicas(NodeReport),
     Executed(Outcome),
     Inspected(Inspection),
@@ -166,9 +164,7 @@ pub struct Inspection {
     pub winner: Option<Version>,
     /// Versions that lost a conflict at this member, the latest first.
     pub losers: Vec<Version>,
-    /// A hash of the writes that make up this whole key and its TTL, not the replica's fingerprint. A node of
-    /// 0.11.0 sends none until it has learned the wire level.
-    #[serde(default)]
+    /// A hash of the writes that make up this whole key and its TTL, not the replica's fingerprint.
     pub(crate) fingerprint: u64,
 }
 

@@ -80,8 +80,6 @@ pub(crate) enum Sampling {
     /// Asks for a response once the receiver holds `dot` and all earlier writes of its origin. This is unrelated to key
     /// watches.
     Watch { id: u64, dot: Dot },
-    /// The response of a node of 0.11.0 that has not learned the wire level yet.
-    Held { id: u64, waited: Duration },
     /// The response, which says how long `ago` the write arrived. `waited` is the time since the `Watch` arrived.
     Arrived { id: u64, waited: Duration, ago: Duration },
 }

@@ -130,11 +130,11 @@ pub(crate) enum Command {
     Outage,
     /// Returns [`Outcome::Reads`].
     Reads,
-    /// Returns [`Outcome::Clients`]. This and the following command need no session, and wire level 31.
+    /// Returns [`Outcome::Clients`]. This and the following command need no session.
     Clients,
     /// Asks all members for their clients. Refused if one has any, or cannot answer.
     CheckClients,
-    /// Returns [`Outcome::Refusals`]; needs wire level 31.
+    /// Returns [`Outcome::Refusals`].
     Refusals,
 }
 

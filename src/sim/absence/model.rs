@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::command::{Action, NOT_INTEGER, Side, Type, WRONG_TYPE, format_item};
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::LEVEL_31;
+use crate::protocol::model::level::LEVEL_MERGE_RULES;
 use crate::protocol::model::stamp::{Lamport, Stamp};
 use crate::protocol::model::time::WallTime;
 
@@ -128,7 +128,7 @@ impl Request<'_> {
                 _ => {}
             }
             // A `DEL` that finds nothing still replaces a key that only looks expired, or that the request then creates.
-            was_deleted |= *action == Action::Delete && self.level >= LEVEL_31;
+            was_deleted |= *action == Action::Delete && self.level >= LEVEL_MERGE_RULES;
             let deletes_expired = *action == Action::Delete
                 && is_expired
                 && !self.has_purged
@@ -237,7 +237,7 @@ impl Request<'_> {
         changes: &mut Vec<Change>,
     ) -> String {
         let text = deadline.map(|it| it.0.to_string());
-        if self.level < LEVEL_31 {
+        if self.level < LEVEL_MERGE_RULES {
             changes.push(Change::Assign(Part::Expiry(None), text));
             return "1".to_owned();
         }
@@ -254,7 +254,7 @@ impl Request<'_> {
 
     /// Returns how old a new count is: as old as the key's TTL, but not from before this epoch.
     fn count_start(&self, value: &Value<'_>, order: EffectOrder) -> EffectOrder {
-        let is_dated = self.level >= LEVEL_31 && !self.stamp.epoch.is_strong();
+        let is_dated = self.level >= LEVEL_MERGE_RULES && !self.stamp.epoch.is_strong();
         let epoch_start =
             EffectOrder(Stamp { lamport: Lamport(0), origin: Origin(0), ..self.stamp }, 0);
         let ttl = value.longest_expiry().filter(|it| is_dated && it.deadline().is_some());

@@ -8,7 +8,7 @@
 //! - Odd seeds use the default backlog and timers, and switch the mode while laptops are away.
 //! - Even seeds vary the clock, the backlog's size and the size of a delta's chunks, and retire absent members within
 //!   seconds. About a third of them switch the mode. Those without shards also restore old data directories.
-//! - About one seed in 4 has shards, and one in 16 runs at the previous release's wire level.
+//! - About one seed in 4 has shards, and one in 16 stores its data without the `MergeRules`.
 //!
 //! `tests/sweeps/returns.rs` runs particular seeds that reach rare cases. They would no longer reach them if the
 //! sequence of random draws changed, so it must stay as it is.
@@ -24,7 +24,7 @@ use crate::protocol::command::flush::AT_ONCE_MAX;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::config::Durability;
 use crate::protocol::model::database::Database;
-use crate::protocol::model::level::LEVEL_MIN;
+use crate::protocol::model::level::LEVEL_MERGE_RULES;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::wire::record::Append;
 use crate::sim::plan::Act;
@@ -85,7 +85,7 @@ pub(crate) fn run(
     let mut conditions =
         Conditions { seed, laptop_count, layout, scenario, ..Conditions::default() };
     if seed % 16 == 9 {
-        conditions.level = LEVEL_MIN;
+        conditions.level = LEVEL_MERGE_RULES - 1;
     }
     let has_default_settings = seed % 2 == 1;
     if !has_default_settings {

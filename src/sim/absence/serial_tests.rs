@@ -26,7 +26,7 @@ use super::oracle::{read_contents, serving_replicas};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::{Answer, Mode, Refused};
 use crate::protocol::model::config::Durability;
-use crate::protocol::model::level::LEVEL_MIN;
+use crate::protocol::model::level::LEVEL_MERGE_RULES;
 use crate::protocol::model::role::Role;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
@@ -475,5 +475,5 @@ fn each_rule_is_needed() {
 #[ignore = "needs the optimised build of tests/run"]
 fn the_rules_of_level_30_fail() {
     let patterns = vec!["cached list", "presence", "limiter with resets", "session hash"];
-    assert_fails(Conditions { level: LEVEL_MIN, ..Conditions::default() }, patterns);
+    assert_fails(Conditions { level: LEVEL_MERGE_RULES - 1, ..Conditions::default() }, patterns);
 }

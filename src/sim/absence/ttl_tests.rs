@@ -9,7 +9,7 @@ use crate::protocol::lifecycle::restore::{Restored, select_missing};
 use crate::protocol::model::cell::SEEN_DOTS_MAX;
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::level::{LEVEL_31, LEVEL_MIN};
+use crate::protocol::model::level::LEVEL_MERGE_RULES;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::state::Replicated;
 use crate::protocol::store::{Cursor, Store};
@@ -74,7 +74,7 @@ fn the_deadlines_of_past_origins_do_not_pile_up() {
 
 #[test]
 fn a_key_with_one_writer_takes_as_much_memory_as_at_level_30() {
-    let [before, now] = [LEVEL_MIN, LEVEL_31].map(|level| {
+    let [before, now] = [LEVEL_MERGE_RULES - 1, LEVEL_MERGE_RULES].map(|level| {
         let mut lan = CheckedLan::new(Conditions { level, ..Conditions::default() });
         let empty = lan.store().memory_bytes();
         lan.write(0, "string", &["SET v EX 100", "EXPIRE 200"]);

@@ -56,10 +56,9 @@ pub(super) struct Partition {
     pub(super) links: BTreeMap<NodeId, Duration>,
     /// A shard's route is created at its first use, which keeps large clusters small in memory.
     routes: BTreeMap<ShardId, Route<CallWaiter>>,
-    /// This node's incarnation number and the cluster's wire level, as of the last pass. A route needs both to give
-    /// tickets to forwarded writes. A pass updates only the routes that exist, so they are kept here for routes that
-    /// are created later.
-    ticket_settings: Option<(u64, u8)>,
+    /// This node's incarnation number as of the last pass, which a route needs to give tickets to forwarded writes. A
+    /// pass updates only the routes that exist, so it is kept here for routes that are created later.
+    ticket_incarnation: Option<u64>,
 }
 
 /// A placement event for the checkers: a node has adopted a table or deleted a replica.
@@ -121,7 +120,7 @@ impl HostContext<'_> {
             stored_table: Arc::default(),
             links: BTreeMap::new(),
             routes: BTreeMap::new(),
-            ticket_settings: None,
+            ticket_incarnation: None,
         }
     }
 
@@ -136,7 +135,7 @@ impl HostContext<'_> {
             (None, None) => return,
         };
         let draft = host::follow_table(self, current_pass);
-        self.partition().ticket_settings = draft.ticket_settings();
+        self.partition().ticket_incarnation = draft.ticket_incarnation();
         let (replica_shards, has_control_shard) =
             (self.replica_shards(), plan.fixed_table.is_none());
         if has_control_shard
@@ -371,13 +370,13 @@ impl host::Host for HostContext<'_> {
         else {
             return;
         };
-        let (Partition { routes, stored_table: stored, links, ticket_settings, .. }, now) =
+        let (Partition { routes, stored_table: stored, links, ticket_incarnation, .. }, now) =
             (&mut **partition, self.now);
         let mut out = RouteOutput::default();
         let route = routes.entry(shard).or_insert_with(|| {
             let mut route = Route::new(id_of(*node_index), shard, rng.u32(..), transfers);
-            if let Some((incarnation, level)) = *ticket_settings {
-                route.enable_tickets(incarnation, level);
+            if let Some(incarnation) = *ticket_incarnation {
+                route.enable_tickets(incarnation);
             }
             route.update(
                 now,

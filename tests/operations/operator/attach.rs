@@ -182,10 +182,10 @@ fn probes_are_timed_by_their_dots_and_leave_no_traces(setup: Setup) {
 
 #[test]
 fn a_cluster_that_is_not_upgraded_is_refused() {
-    let node = NodeProcess::start_with("old", &[], &["--simulated-wire-level=29"]);
+    let node = NodeProcess::start_with("old", &[], &["--simulated-wire-level=30"]);
     let refused = compare(&node);
     assert_eq!(refused.status.code(), Some(7), "{}", refused.stderr);
-    assert!(refused.stderr.contains("needs wire level 30"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("needs wire level 31"), "{}", refused.stderr);
 }
 
 #[test]

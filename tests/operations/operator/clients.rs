@@ -89,9 +89,6 @@ fn a_member_that_cannot_answer_counts_as_having_clients() {
     await_links(&fleet.nodes[..2]);
     assert_refused(&compare(&fleet.nodes[0]), "n2 does not answer");
     assert_never_switched(&fleet.nodes[0]);
-
-    let fleet = strong(false, &["--wire-level=30"]);
-    assert_refused(&compare(&fleet.nodes[0]), "n1 cannot report its clients below wire level 31");
 }
 
 #[test]

@@ -21,8 +21,8 @@ use tempfile::TempDir;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 /// The highest levels of the previous release and of this build.
-const OLD_LEVEL: u8 = 30;
-const NEW_LEVEL: u8 = 31;
+const OLD_LEVEL: u8 = 31;
+const NEW_LEVEL: u8 = 32;
 const OLD: (u8, u8) = (OLD_LEVEL, OLD_LEVEL);
 const NEW: (u8, u8) = (OLD_LEVEL, NEW_LEVEL);
 

@@ -18,8 +18,8 @@ use crate::common::{
     Client, Launch, NodeProcess, PROGRAM, Reply, eventually, free_port, quorumor, succeed,
 };
 
-/// The commit of 0.11.0.
-const COMMIT: &str = "10855037";
+/// The commit of 0.12.0.
+const COMMIT: &str = "1414cfd2";
 
 /// One more than the replicas and the voters, so that some shards are held by upgraded nodes only.
 const NODES: usize = 4;

@@ -39,7 +39,6 @@ use crate::lab::results::staleness::Read;
 use crate::lab::results::statistics::{Samples, rounded};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::id::ShardId;
-use crate::protocol::model::level::LEVEL_31;
 use crate::protocol::model::stamp::Stamp;
 use crate::server::rpc::member::Snapshot;
 use crate::server::rpc::probe::{
@@ -110,7 +109,7 @@ pub(super) struct Phase {
     clock_error: Duration,
     /// Bounds the error of each peer's times, however its clock has drifted.
     pub(super) clock_errors: ByPeer<Duration>,
-    /// The numbers of the writes that changed nothing. Below wire level 31 the peers cannot tell, and it is empty.
+    /// The numbers of the writes that changed nothing.
     pub(super) refused_writes: BTreeSet<usize>,
 }
 
@@ -528,8 +527,7 @@ impl<R: MemberRpc> Runner<'_, R> {
         let mut commands = Vec::from_iter(has_outage.then_some(Command::Outage));
         commands.extend(has_reads.then_some(Command::Reads));
         let has_failed_write = phase.records.values().any(|it| it.acked.len() < it.issued.len());
-        let asks_why = has_failed_write && session.wire_level >= LEVEL_31;
-        commands.extend(asks_why.then_some(Command::Refusals));
+        commands.extend(has_failed_write.then_some(Command::Refusals));
         for command in commands {
             let peers = session.live_peers();
             for (peer, outcome) in

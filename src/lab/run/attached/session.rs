@@ -62,8 +62,6 @@ pub(super) struct Session<'a, R> {
     dropped_out: Mutex<ByPeer<String>>,
     /// The coordinator's clock at its last response.
     coordinator_time: Mutex<Duration>,
-    /// The cluster's wire level at the start.
-    pub(super) wire_level: u8,
 }
 
 impl<'a, R: MemberRpc> Session<'a, R> {
@@ -71,8 +69,7 @@ impl<'a, R: MemberRpc> Session<'a, R> {
     pub(super) async fn discover(rpc: &'a R, coordinator: NodeId) -> Result<Self, AttachError> {
         let (id, peers) = (fastrand::u64(..), vec![(coordinator, "the attached node".to_owned())]);
         let (absent, dropped_out, coordinator_time) = Default::default();
-        let mut session =
-            Self { rpc, id, peers, absent, dropped_out, coordinator_time, wire_level: 0 };
+        let mut session = Self { rpc, id, peers, absent, dropped_out, coordinator_time };
         // At first the coordinator is the only peer. Its description lists all members.
         let members = session.await_ready().await?.into_values().flat_map(|it| it.members);
         session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
@@ -84,12 +81,12 @@ impl<'a, R: MemberRpc> Session<'a, R> {
         let silent = std::mem::take(&mut *session.dropped_out.lock());
         session.absent = silent.keys().rev().map(|peer| session.peers.remove(*peer)).collect();
         session.absent.reverse();
-        let Some(Outcome::Level(level @ LEVEL_MIN..)) = session.ask(Command::Level).await? else {
+        let Some(Outcome::Level(LEVEL_MIN..)) = session.ask(Command::Level).await? else {
             return Err(AttachError::Refused(format!(
                 "measuring needs wire level {LEVEL_MIN}: upgrade the cluster"
             )));
         };
-        Ok(Self { wire_level: level, ..session })
+        Ok(session)
     }
 
     /// Repeats discovery until the absent members return or appear to be down, so that a mode switch may leave them
@@ -354,7 +351,10 @@ mod tests {
                     let sent =
                         Vec::from_iter(is_linked_to_member_2(node.0).then_some((NodeId(2), 0)));
                     let snapshot = Box::new(Snapshot { sent, ..Snapshot::default() });
-                    Response::Cluster(Ok(CommandOutput::Snapshot(snapshot)))
+                    Response::Cluster(Ok(CommandOutput::MeasuredSnapshot(
+                        snapshot,
+                        Default::default(),
+                    )))
                 }
             };
             // Calls go through member 0, so member 2 answers only once those two are linked.

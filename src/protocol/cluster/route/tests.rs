@@ -12,7 +12,6 @@ use super::*;
 use crate::protocol::cluster::table::Role;
 use crate::protocol::command::operation::{Answer, Expiry, Operation};
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::LEVEL_MIN;
 use crate::protocol::model::replica_state::Wait;
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 use crate::protocol::transfer::LinkProperties;
@@ -135,7 +134,7 @@ fn a_shard_without_a_live_replica_is_an_error() {
 fn strong_harness() -> (RouteHarness, Batch) {
     let mut harness = RouteHarness::new();
     harness.route.epoch = Epoch(1);
-    harness.route.enable_tickets(5, LEVEL_MIN);
+    harness.route.enable_tickets(5);
     harness.submit(&[(1, CallKind::Write), (1, CallKind::Write)]);
     let (_, batch) = harness.take_sent();
     (harness, batch)
@@ -175,7 +174,7 @@ fn a_far_replica_does_not_delay_the_unknown_of_a_write() {
         let mut harness = RouteHarness { route, out: RouteOutput::default() };
         harness.place(&replicas, &replicas);
         harness.route.is_switching = false;
-        harness.route.enable_tickets(5, LEVEL_MIN);
+        harness.route.enable_tickets(5);
         harness.route.tick(NOW, &mut harness.out);
         harness.submit(&[(1, CallKind::Write)]);
         assert_ne!(harness.take_sent().0, NodeId(3));
@@ -204,7 +203,7 @@ fn ticket_has_the_epoch_at_forwarding_time() {
     for first in [&[NodeId(0), A][..], &[]] {
         let mut harness = RouteHarness::new();
         harness.route.epoch = Epoch(1);
-        harness.route.enable_tickets(5, LEVEL_MIN);
+        harness.route.enable_tickets(5);
         harness.place(first, first);
         harness.submit(&[(1, CallKind::Write)]);
         harness.route.epoch = Epoch(3);
@@ -364,7 +363,7 @@ fn a_delete_is_refused_only_when_every_replica_has_declined_it() {
 fn a_delete_does_not_overtake_a_write_in_doubt() {
     let mut harness = RouteHarness::new();
     harness.route.epoch = Epoch(1);
-    harness.route.enable_tickets(5, LEVEL_MIN);
+    harness.route.enable_tickets(5);
     harness.submit_writes(&[true, false]);
     harness.take_sent();
     harness.place(&[A, B], &[B]);

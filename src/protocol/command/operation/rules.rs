@@ -1,8 +1,7 @@
 //! The rules by which commands choose their cells, so that concurrent deletes, TTLs and counts merge as they would on
-//! one Redis server. They apply from wire level 31: older members cannot read the new cells, and the entries of older
-//! logs must keep their effect.
+//! one Redis server. They apply from wire level 31, because the entries of older logs must keep their effect.
 
-use crate::protocol::model::level::LEVEL_31;
+use crate::protocol::model::level::LEVEL_MERGE_RULES;
 use crate::protocol::model::stamp::Epoch;
 
 /// The rules that a task follows.
@@ -22,7 +21,7 @@ impl MergeRules {
     /// Returns the rules of a wire level. `eventual_epoch` is `None` in strong mode.
     #[inline]
     pub(crate) fn at(level: Option<u8>, eventual_epoch: Option<Epoch>) -> Self {
-        let apply = level >= Some(LEVEL_31);
+        let apply = level >= Some(LEVEL_MERGE_RULES);
         Self {
             replaces_missed_keys: apply,
             has_own_deadlines: apply,

@@ -19,7 +19,6 @@ use super::queue::BATCH_BYTES;
 use super::staging::Staging;
 use super::{RequestContext, RequestList, Requester, Requests, TtlStartCheck};
 use crate::protocol::command::script::SharedCode;
-use crate::protocol::model::level::LEVEL_31;
 use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::InjectedBug;
@@ -332,8 +331,8 @@ impl Requests {
         let room = cx.state.disk_use().and_then(|disk| disk.write_bytes_max);
         let voter_count = cx.hard_state.ledger.voter_set.len().max(1);
         let write_bytes_max = room.map(|bytes| (bytes / voter_count) as u64);
-        let limits = Some(Limits { capped_by: skew, write_bytes_max })
-            .filter(|it| *it != Limits::default() && cx.state.level().get() >= LEVEL_31);
+        let limits =
+            Some(Limits { capped_by: skew, write_bytes_max }).filter(|it| *it != Limits::default());
         let header = Header { proposer, cutoffs, ttl_start, limits: limits.map(Box::new) };
         // The replies wait until the voters' clocks confirm that `ttl_start` is not too early (`leases`).
         let ttl_check = (ttl_start.0 > 0).then(|| TtlStartCheck {

@@ -17,7 +17,7 @@
 //!
 //! With one of three voters unknown, a slow clock beside a correct one looks like a correct clock beside a fast one.
 //! Counting from the earlier would end a lock too soon, and counting from the later could keep keys for years. So the
-//! start is *capped* at `DIFFERENCE_MILLISECONDS_MAX` past the log's time. From wire level 31 the entry says so, and the
+//! start is *capped* at `DIFFERENCE_MILLISECONDS_MAX` past the log's time. The entry says so, and the
 //! voters discard each of its calls that would set a TTL (`applier`).
 //!
 //! A reading may be seconds old, so the proposer adds the time that has passed since on its own monotonic clock. If its
