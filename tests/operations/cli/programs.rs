@@ -142,6 +142,21 @@ fn a_broken_node_is_named_with_its_line_and_its_standard_error() {
     }
 }
 
+/// `serde_json` parses the string under this key as JSON, and must not start its count of the depth again there.
+#[test]
+fn a_reply_that_nests_json_in_strings_is_an_error() {
+    let nest = r#"nested = '0'
+for _ in range(250):
+    text = nested.replace('\\', '\\u005c').replace('"', '\\u0022')
+    nested = '[' * 100 + '{"$serde_json::private::RawValue":"' + text + '"}' + ']' * 100
+input()
+print('{"src":"n0","dest":"c0","body":' + nested + '}', flush=True)
+input()
+"#;
+    let (code, _, said) = measure(nest, "--profiles lan --nodes 2 --writes 20");
+    assert!(code == Some(1) && said.contains("no message"), "{code:?}: {said}");
+}
+
 #[test]
 fn programs_alone_are_judged_and_get_theory_only_for_a_graph_that_they_follow() {
     let flags =
