@@ -13,7 +13,7 @@ mod msgpack;
 pub mod protocol;
 #[path = "../src/sim/mod.rs"]
 pub mod sim;
-#[path = "../src/text.rs"]
+#[path = "../src/text/mod.rs"]
 mod text;
 
 /// The program's allocator, with which simulations run faster.

@@ -25,8 +25,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use humantime::format_duration;
-
 use super::Exit;
 use super::exit::{print, with_sources};
 use super::output_file::{self, OutputFile, Readers};
@@ -38,6 +36,7 @@ use crate::lab::summary::threshold::Threshold;
 use crate::net::{NetError, load_profile};
 use crate::server::Layout;
 use crate::sim::experiment;
+use crate::text::time::format_duration;
 
 pub(super) use options::Options;
 use plan::Plan;

@@ -13,6 +13,7 @@ use super::client::{FetchError, HttpArgs, post_up_to};
 use super::exit::print;
 use crate::protocol::model::conflict::{BYTES_MAX, KEYS_KEPT, RECORDS_PER_KEY_MAX};
 use crate::server::Exact;
+use crate::text::time::utc_time;
 use crate::text::{counted, printable, quoted_start};
 
 /// How much of a key, field or value is shown without `--json`.
@@ -21,7 +22,7 @@ const SHOWN_BYTES_MAX: usize = 100;
 /// The widest that the column of commands is padded. Longer commands overflow it.
 const COMMAND_COLUMN_CHARS_MAX: usize = 40;
 
-/// Expiry times from this Unix time on are not shown as dates, because `humantime` cannot format a year after 9999.
+/// Expiry times from this Unix time on are not shown as dates, because their format ends with the year 9999.
 const DATE_MILLIS_MAX: u64 = 250_000_000_000_000;
 
 /// The time and size limits of the response: enough for the complete values of many members over a slow link.
@@ -183,9 +184,7 @@ impl ConflictSide {
             let Exact::Text(milliseconds) = value else { return None };
             let milliseconds =
                 milliseconds.parse().ok().filter(|millis| *millis < DATE_MILLIS_MAX)?;
-            Some(humantime::format_rfc3339_seconds(
-                UNIX_EPOCH + Duration::from_millis(milliseconds),
-            ))
+            Some(utc_time(milliseconds))
         };
         match (self.omitted.as_deref(), self.change.as_str(), self.value.as_ref()) {
             (Some("expired"), ..) => return "(no longer known: its TTL has ended)".to_owned(),

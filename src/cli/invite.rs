@@ -31,6 +31,7 @@ use crate::net::Secret;
 use crate::net::invitation::{Code, GUESSES_MAX, Invitation, InvitationEnd};
 use crate::server::Node;
 use crate::task;
+use crate::text::time::format_duration;
 use crate::text::{counted, printable};
 
 /// How long the code of `--create` is valid.
@@ -310,6 +311,6 @@ fn instructions(
     format!(
         "On each new machine, run:\n\n{command}{loopback_warning}\nThe code admits {} to cluster {cluster}, for {} or until this command ends.\n",
         machines_max.map_or("any machine".to_owned(), |it| counted(it, "machine")),
-        humantime::format_duration(lifetime)
+        format_duration(lifetime)
     )
 }

@@ -13,6 +13,7 @@ use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
 use super::exit::print;
 use super::shards::print_moves_forever;
 use crate::text::short_id;
+use crate::text::time::format_duration;
 
 /// How long a node may take to answer `/leave`. A node of a partitioned cluster waits up to a minute for its replicas
 /// to move before it answers.
@@ -239,7 +240,7 @@ fn members_table(members: &Value) -> String {
         let node = text_field(member, "node");
         let is_this_node = member.get("this").and_then(Value::as_bool) == Some(true);
         let since = number("since_seconds").map(|seconds| Duration::from_secs(seconds as u64));
-        let since = since.map(|since| humantime::format_duration(since).to_string());
+        let since = since.map(format_duration);
         let round_trip = number("round_trip_ms").map(|ms| format!("{ms:.2} ms"));
         [
             short_id(node),

@@ -14,6 +14,7 @@ use super::exit::print;
 use super::members::aligned_table;
 use super::settings::parse;
 use crate::server::{NodeShare, NoticeKind, ReplicaRole, ReplicaStatus, ShardStatus, ShardsStatus};
+use crate::text::time::format_duration;
 use crate::text::{counted, printable, with_id};
 
 /// How long one request lets the node wait for the shards to *settle* (be at rest and available), and so how often
@@ -73,7 +74,7 @@ pub(super) async fn run(mut args: ShardsArgs) -> Exit {
     };
     match status {
         Some(status) if printed == Exit::Ok && args.wait.is_some() && !status.is_settled() => {
-            let wait = humantime::format_duration(wait);
+            let wait = format_duration(wait);
             Exit::NotConverged.because(format!("the shards have not settled after {wait}"))
         }
         _ => printed,

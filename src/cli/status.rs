@@ -97,7 +97,7 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     match parse::duration(text) {
         Ok(time) if time <= WITHIN_MAX => Ok(time),
         Ok(_) => Err(format!("at most {WITHIN_MAX:?}")),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error),
     }
 }
 

@@ -18,6 +18,7 @@ use crate::server::{
     AbsentMember, Agreement, Layout, LeaveError, MemberError, MemberState, MemberStatus, Node,
     SwitchOptions, SwitchReport,
 };
+use crate::text::time::parse_duration;
 
 /// The header that a POST needs, with any value. A page of another site cannot make a browser send it.
 pub(crate) const HEADER: &str = "x-quorumor";
@@ -371,7 +372,7 @@ async fn agreement(node: &Node, within: Duration) -> Response<Body> {
 fn parse_within(query: &Query, default: Duration) -> Result<Duration, String> {
     let usage = format!("within=5s, at most {WITHIN_MAX:?}");
     let Some(text) = query.only("within", &usage)? else { return Ok(default) };
-    let within = humantime::parse_duration(text).ok().filter(|it| *it <= WITHIN_MAX);
+    let within = parse_duration(text).ok().filter(|it| *it <= WITHIN_MAX);
     within.ok_or_else(|| unreadable(("within", text), &usage))
 }
 

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use humantime::format_duration;
 
 use super::{
     NODES_SIMULATED_MAX, Options, OptionsError, WRITES_MAX, check_bounds, check_distinct,
@@ -25,6 +24,7 @@ use crate::lab::run::outside::Store;
 use crate::lab::summary::baseline::{Baseline, adopt_load};
 use crate::protocol::profile::topology::Topology;
 use crate::system;
+use crate::text::time::format_duration;
 
 const STRATEGIES_DEFAULT: [&str; 2] = ["eager+push-pull", "push-pull"];
 
@@ -379,13 +379,7 @@ fn check_axes(
     check_no_duplicates("--strategies", &config.methods)?;
     check_no_duplicates(
         "--interval",
-        &config
-            .intervals
-            .iter()
-            .copied()
-            .map(format_duration)
-            .map(|it| it.to_string())
-            .collect::<Vec<_>>(),
+        &config.intervals.iter().copied().map(format_duration).collect::<Vec<_>>(),
     )?;
     check_no_duplicates("--fanout", &config.fanouts)?;
     check_no_duplicates("--rate", &config.rates)?;

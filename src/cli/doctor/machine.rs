@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use super::{Finding, format_size, program_output};
 use crate::system::{self, advice};
+use crate::text::time::format_system_time;
 
 /// 2026-01-01 in Unix time. This program was built later, so a clock that shows an earlier time is wrong.
 const PLAUSIBLE_TIME_MIN: Duration = Duration::from_secs(1_767_225_600);
@@ -20,7 +21,7 @@ const BUFFER_BYTES_MIN: u64 = 208 << 10;
 pub(super) fn check_clock() -> Vec<Finding> {
     let now = SystemTime::now();
     let since_epoch = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let shown = humantime::format_rfc3339_seconds(now);
+    let shown = format_system_time(now, 0);
     if since_epoch < PLAUSIBLE_TIME_MIN {
         return vec![Finding::warn(
             "clock",

@@ -63,7 +63,7 @@ pub(super) async fn run(args: &FaceTwitArgs) -> Result<Exit, Exit> {
 }
 
 pub(super) fn parse_idle_time(text: &str) -> Result<Duration, String> {
-    let time = parse::duration(text).map_err(|error| error.to_string())?;
+    let time = parse::duration(text)?;
     (time >= Duration::from_secs(1)).then_some(time).ok_or_else(|| "give at least 1s".to_owned())
 }
 

@@ -23,6 +23,7 @@ use crate::embed::Value;
 use crate::server::rpc::watch::{Detail, Event, KeyChange, Query};
 use crate::system;
 use crate::text::printable;
+use crate::text::time::format_system_time;
 
 /// The pause before each attempt to reach the node again.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
@@ -198,7 +199,7 @@ impl Printer {
         text: impl FnOnce() -> String,
         fields: impl FnOnce() -> Json,
     ) -> Result<(), Exit> {
-        let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+        let time = format_system_time(SystemTime::now(), 3);
         if self.args.options.json {
             let mut line = fields();
             (line["time"], line["event"]) = (time.into(), event.into());

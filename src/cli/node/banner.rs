@@ -17,6 +17,7 @@ use crate::protocol::model::config::Durability;
 use crate::server::Node;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::system::advice::quoted;
+use crate::text::time::format_duration;
 use crate::text::{counted, printable, short_id};
 
 const HOW_TO_JOIN: &str = "to join a cluster on the LAN: run `quorumor invite` on a member, and restart this node with --join";
@@ -186,7 +187,7 @@ fn describe_data(node: &Node, is_new_directory: bool) -> String {
     };
     let durability = match storage.durability {
         Durability::Always => "durable before the reply".to_owned(),
-        _ => format!("durable within {}", humantime::format_duration(storage.sync_interval)),
+        _ => format!("durable within {}", format_duration(storage.sync_interval)),
     };
     let recovered = match storage.recovered_cells {
         _ if is_new_directory => "; a NEW directory".to_owned(),

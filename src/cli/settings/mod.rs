@@ -414,7 +414,7 @@ impl FromStr for Interval {
         match parse::duration(text) {
             Ok(time) if time >= Duration::from_millis(1) => Ok(Self(time)),
             Ok(_) => Err(format!("{text:?} is too short: at least 1ms")),
-            Err(error) => Err(format!("{text:?} is not a time like 1s or 100ms: {error}")),
+            Err(error) => Err(format!("{text:?} is not a time: {error}")),
         }
     }
 }

@@ -7,12 +7,12 @@ use std::str::FromStr;
 
 use bytesize::ByteSize;
 use clap::builder::{PathBufValueParser, TypedValueParser};
-pub(in crate::cli) use humantime::parse_duration as duration;
 
 use super::PEER_PORT;
 use crate::api::resp::threads::THREADS_MAX;
 use crate::cli::defaults::{HTTP_PORT, RESP_PORT, machine_name};
 use crate::text::expand_home;
+pub(in crate::cli) use crate::text::time::parse_duration as duration;
 pub(in crate::cli) use crate::text::{host_and_port, port_only};
 
 use crate::server::{Layout, config};

@@ -28,6 +28,7 @@ use crate::protocol::profile::{Fault, Profile};
 use crate::protocol::state::clock::Clock;
 use crate::system::advice::quoted;
 use crate::text::printable;
+use crate::text::time::format_duration;
 
 /// The largest K of `rumor:K`. At that K, a rumor misses about one node in 60,000.
 const RUMOR_MAX: u8 = 10;
@@ -246,7 +247,7 @@ pub(crate) fn fill_if_empty<T>(axis: &mut Vec<T>, defaults: impl IntoIterator<It
 
 /// Formats a duration without spaces, as a command-line value.
 pub(crate) fn duration_argument(duration: Duration) -> String {
-    humantime::format_duration(duration).to_string().replace(' ', "")
+    format_duration(duration).replace(' ', "")
 }
 
 pub(crate) fn comma_separated(items: impl IntoIterator<Item = impl fmt::Display>) -> String {

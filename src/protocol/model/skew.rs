@@ -18,9 +18,9 @@ pub(crate) struct Skew(pub(crate) [(NodeId, WallTime); 2]);
 impl Skew {
     /// Describes both clocks for the operator. `label` names a node.
     pub(crate) fn describe(&self, label: impl Fn(NodeId) -> String) -> String {
-        let [one, other] = self
-            .0
-            .map(|(node, wall)| format!("{} has {}", label(node), crate::text::utc_time(wall.0)));
+        let [one, other] = self.0.map(|(node, wall)| {
+            format!("{} has {}", label(node), crate::text::time::utc_time(wall.0))
+        });
         let seconds = DIFFERENCE_MILLISECONDS_MAX / 1_000;
         format!("clocks differ by over {seconds} s: {one}, and {other}")
     }

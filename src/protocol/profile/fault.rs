@@ -8,7 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use humantime::{format_duration, parse_duration};
+use crate::text::time::{format_duration, parse_duration};
 
 /// The latest start, and the longest length.
 const TIME_MAX: Duration = Duration::from_secs(3_600);
@@ -67,7 +67,7 @@ impl FromStr for Fault {
 /// Writes the node as a bare number. The alternate form (`{:#}`) uses its name instead, such as `n1`, as charts do.
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = |it| format_duration(it).to_string().replace(' ', "");
+        let time = |it| format_duration(it).replace(' ', "");
         match self.node {
             None => write!(f, "primary@{}", time(self.start))?,
             Some(node) if f.alternate() => {

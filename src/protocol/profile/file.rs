@@ -26,6 +26,7 @@ use super::{
     Profile, ProfileError, Separation,
 };
 use crate::msgpack;
+use crate::text::time::{format_duration, parse_duration};
 
 /// The upper bound of a link's `latency`, `jitter` and `queue`. QUIC's default timers would not survive a slower link.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
@@ -342,7 +343,7 @@ impl ProfileValidator<'_> {
         let time = |key: &str, time: Option<Time>| match time {
             Some(Time(time)) if time > LATENCY_MAX => Err(self.error(
                 format!("{table}.{key}"),
-                format!("at most {} is allowed", humantime::format_duration(LATENCY_MAX)),
+                format!("at most {} is allowed", format_duration(LATENCY_MAX)),
             )),
             other => Ok(other.map(|Time(time)| time)),
         };
@@ -364,8 +365,8 @@ impl ProfileValidator<'_> {
         let problem = format!(
             "{} is more than the latency of {}; the delay is latency ± jitter, so at most the \
              latency is allowed",
-            humantime::format_duration(link.jitter),
-            humantime::format_duration(link.latency)
+            format_duration(link.jitter),
+            format_duration(link.latency)
         );
         Err(self.error(format!("{table}.jitter"), problem))
     }
@@ -520,7 +521,7 @@ fn deserialize_faults<'de, D: Deserializer<'de>>(source: D) -> Result<Vec<String
 impl<'de> Deserialize<'de> for Time {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
         let form = "a time with its unit in quotes, such as \"250us\", \"1.5ms\" or \"2s\"";
-        deserialize_string_with(source, form, |text| humantime::parse_duration(text).ok().map(Self))
+        deserialize_string_with(source, form, |text| parse_duration(text).ok().map(Self))
     }
 }
 

@@ -24,6 +24,8 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::text::time::format_duration;
+
 /// The longest queueing delay on a rate-limited link, unless the profile sets another.
 ///
 /// 100 ms is the buffer of a common home router: enough for a burst, yet small enough for its limit to be noticed.
@@ -269,9 +271,9 @@ fn happens(probability: f64, rng: &mut fastrand::Rng) -> bool {
 
 impl fmt::Display for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", humantime::format_duration(self.latency))?;
+        write!(f, "{}", format_duration(self.latency))?;
         if !self.jitter.is_zero() {
-            write!(f, " ± {}", humantime::format_duration(self.jitter))?;
+            write!(f, " ± {}", format_duration(self.jitter))?;
         }
         for (name, probability) in
             [("loss", self.loss), ("duplicate", self.duplicate), ("reorder", self.reorder)]

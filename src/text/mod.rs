@@ -1,5 +1,7 @@
 //! Helpers for text from and for users: bounded file reads, encodings, `~` in paths, parsing addresses, and formatting
-//! names, keys and counts for output.
+//! names, keys and counts for output. `time` has durations and dates.
+
+pub(crate) mod time;
 
 use std::fmt;
 use std::fs::File;
@@ -92,13 +94,6 @@ pub(crate) fn spreadsheet_cell(text: &str) -> String {
 /// A number with its noun: `1 shard`, `2 shards`.
 pub(crate) fn counted<N: fmt::Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
     format!("{number} {noun}{}", if number == N::from(1) { "" } else { "s" })
-}
-
-/// Formats a time in milliseconds since 1970, as in `2026-03-01T12:00:00Z`. The format ends with the year 9999.
-pub(crate) fn utc_time(milliseconds: u64) -> String {
-    const SECONDS_MAX: u64 = 253_402_300_799;
-    let since_1970 = std::time::Duration::from_secs((milliseconds / 1_000).min(SECONDS_MAX));
-    humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since_1970).to_string()
 }
 
 /// The port, if the text has the form `PORT` or `:PORT`.
