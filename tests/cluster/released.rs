@@ -1,4 +1,4 @@
-//! What 0.6.0 added to a data directory: typed values and `instance.blob`.
+//! What releases store beside plain data: typed values, `instance.blob` and `password.blob`.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop at once")]
 
@@ -9,7 +9,7 @@ use futures_lite::future::block_on;
 use quorumor::Db;
 use serde::{Deserialize, Serialize};
 
-use crate::common::fixtures::unpacked;
+use crate::common::fixtures::{releases_from, unpacked};
 use crate::common::fleet::await_mode;
 use crate::common::{NodeProcess, eventually};
 
@@ -35,10 +35,7 @@ fn a_typed_value_keeps_its_bytes() {
     let tags = [("a".to_owned(), Some(true)), ("b".to_owned(), None)].into();
     let drawing =
         Drawing { title: "grüße".to_owned(), id: u64::MAX, shape: Shape::Group { parts, tags } };
-    for data in
-        ["0.6.0/typed", "0.7.0/typed", "0.8.0/typed", "0.9.0/typed", "0.10.0/typed", "0.11.0/typed"]
-            .map(unpacked)
-    {
+    for data in releases_from("0.6.0").map(|it| unpacked(&format!("{it}/typed"))) {
         block_on(Box::pin(async {
             let db = Db::builder("typed").data_dir(data.path()).start().await.unwrap();
             assert_eq!(db.get_typed("drawing").await.unwrap().as_ref(), Some(&drawing));
@@ -51,16 +48,7 @@ fn a_typed_value_keeps_its_bytes() {
 /// The first instance starts last, because a start writes its file again.
 #[test]
 fn a_new_instance_takes_the_settings_of_a_released_one() {
-    [
-        "0.6.0/instance",
-        "0.7.0/instance",
-        "0.8.0/instance",
-        "0.9.0/instance",
-        "0.10.0/instance",
-        "0.11.0/instance",
-    ]
-    .into_iter()
-    .for_each(settings_are_taken);
+    releases_from("0.6.0").for_each(|it| settings_are_taken(&format!("{it}/instance")));
 }
 
 fn settings_are_taken(fixture: &str) {
@@ -81,4 +69,25 @@ fn settings_are_taken(fixture: &str) {
     let first = NodeProcess::start_with("instance", &[], &flags);
     await_mode(&first, "eventual");
     eventually("its key", || (first.ask(&["GET", "string"]).text() == "v").then_some(()));
+}
+
+/// The fixture names its password file by a path through `/proc`, which leads into the folder of whoever reads it.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_released_directory_remembers_its_password() {
+    use crate::common::{Launch, Reply, quorumor, succeed};
+
+    for data in releases_from("0.12.0").map(|it| unpacked(&format!("{it}/password"))) {
+        let flag = format!("--data={}", data.path().display());
+        let mut node = NodeProcess::prepare(Launch::on_loopback("password", &[], &[&flag]));
+        let file = node.folder().join("password.txt");
+        succeed(quorumor().arg("keygen").arg(&file));
+        fs::write(file, "sesame\n").unwrap();
+        node.start_again(&[]);
+        let mut client = node.client();
+        let refusal = client.ask(&["GET", "string"]);
+        assert!(matches!(&refusal, Reply::Error(why) if why.starts_with("NOAUTH")), "{refusal:?}");
+        assert_eq!(client.ask(&["AUTH", "sesame"]).text(), "OK");
+        assert_eq!(client.ask(&["GET", "string"]).text(), "v");
+    }
 }

@@ -9,6 +9,16 @@ use tempfile::TempDir;
 use super::NodeProcess;
 use super::fleet::{await_highest_level, await_mode};
 
+const RELEASES: [&str; 12] = [
+    "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0",
+    "0.11.0", "0.12.0",
+];
+
+/// The release `first` and all later ones.
+pub(crate) fn releases_from(first: &str) -> impl Iterator<Item = &'static str> + use<> {
+    RELEASES.into_iter().skip(RELEASES.iter().position(|it| *it == first).expect("a release"))
+}
+
 pub(crate) fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
@@ -36,10 +46,11 @@ pub(crate) fn unpacked(name: &str) -> TempDir {
     data
 }
 
-/// Starts the three nodes of a fixture in strong mode, and waits until they use this build's wire level.
-pub(crate) fn start_strong(
+/// Starts the three nodes of a fixture, and waits until they are in `mode` and use this build's wire level.
+pub(crate) fn start_cluster(
     release: &str,
     name: &str,
+    mode: &str,
     flags: &[&str],
 ) -> ([TempDir; 3], Vec<NodeProcess>) {
     let directories = [0, 1, 2].map(|at| unpacked(&format!("{release}/{name}-{at}")));
@@ -51,7 +62,7 @@ pub(crate) fn start_strong(
         nodes.push(NodeProcess::start_with(&format!("{name}-{at}"), &peers, &flags));
     }
     for node in &nodes {
-        await_mode(node, "strong");
+        await_mode(node, mode);
         await_highest_level(node);
     }
     (directories, nodes)

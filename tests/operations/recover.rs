@@ -4,7 +4,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use crate::common::fixtures::{fixture, unpacked};
+use crate::common::fixtures::{fixture, releases_from, unpacked};
 use crate::common::fleet::await_highest_level;
 use crate::common::{Finished, NodeProcess, cluster, eventually, finish, quorumor, succeed};
 
@@ -134,54 +134,29 @@ fn assert_whole(node: &NodeProcess, name: &str) {
     assert_replies(node, if is_strong { &stream } else { &stream[..3] });
 }
 
+/// The name, mode and flags of each release's clusters of three nodes.
+fn released_clusters() -> impl Iterator<Item = (String, &'static str, &'static [&'static str])> {
+    let sharded = releases_from("0.2.0").flat_map(|it| {
+        [
+            (format!("{it}/sharded-eventual"), "eventual", &["--shards=3", "--replicas=2"][..]),
+            (format!("{it}/sharded-strong"), "strong", &["--shards=2", "--replicas=3"]),
+        ]
+    });
+    releases_from("0.1.0").map(|it| (format!("{it}/strong"), "strong", &[][..])).chain(sharded)
+}
+
 #[test]
 fn released_directories_open_whole() {
-    for name in [
-        "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0",
-        "0.11.0",
-    ]
-    .map(|it| [format!("{it}/eventual"), format!("{it}/snapshot")])
-    .concat()
+    for name in
+        releases_from("0.1.0").flat_map(|it| [format!("{it}/eventual"), format!("{it}/snapshot")])
     {
         assert_whole(&start_on(unpacked(&name), None).0, &name);
     }
-    for (name, mode, flags) in [
-        ("0.1.0/strong", "strong", &[][..]),
-        ("0.2.0/strong", "strong", &[]),
-        ("0.2.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
-        ("0.2.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
-        ("0.3.0/strong", "strong", &[]),
-        ("0.3.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
-        ("0.3.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
-        ("0.4.0/strong", "strong", &[]),
-        ("0.4.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
-        ("0.4.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
-        ("0.5.0/strong", "strong", &[]),
-        ("0.5.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
-        ("0.5.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
-        ("0.6.0/strong", "strong", &[]),
-        ("0.6.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
-        ("0.6.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
-        ("0.7.0/strong", "strong", &[]),
-        ("0.7.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
-        ("0.7.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
-        ("0.8.0/strong", "strong", &[]),
-        ("0.8.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
-        ("0.8.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
-        ("0.9.0/strong", "strong", &[]),
-        ("0.9.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
-        ("0.9.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
-        ("0.10.0/strong", "strong", &[]),
-        ("0.10.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
-        ("0.10.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
-        ("0.11.0/strong", "strong", &[]),
-        ("0.11.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
-        ("0.11.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
-    ] {
+    for (name, mode, flags) in released_clusters() {
         let start = |at, peer| start_with(unpacked(&format!("{name}-{at}")), peer, flags);
         let first = start(0, None);
         let others = [1, 2].map(|at| start(at, Some(&first.0)));
-        assert_whole(&first.0, name);
+        assert_whole(&first.0, &name);
         for (node, _) in &others {
             wait_for(node, "GET counter", "43");
             assert_eq!(node.status()["strong"]["mode"], mode);
@@ -192,50 +167,8 @@ fn released_directories_open_whole() {
 
 #[test]
 fn released_backups_restore_into_a_directory_and_a_cluster_in_either_mode() {
-    for name in [
-        "0.1.0/eventual",
-        "0.1.0/strong",
-        "0.2.0/eventual",
-        "0.2.0/strong",
-        "0.2.0/sharded-eventual",
-        "0.2.0/sharded-strong",
-        "0.3.0/eventual",
-        "0.3.0/strong",
-        "0.3.0/sharded-eventual",
-        "0.3.0/sharded-strong",
-        "0.4.0/eventual",
-        "0.4.0/strong",
-        "0.4.0/sharded-eventual",
-        "0.4.0/sharded-strong",
-        "0.5.0/eventual",
-        "0.5.0/strong",
-        "0.5.0/sharded-eventual",
-        "0.5.0/sharded-strong",
-        "0.6.0/eventual",
-        "0.6.0/strong",
-        "0.6.0/sharded-eventual",
-        "0.6.0/sharded-strong",
-        "0.7.0/eventual",
-        "0.7.0/strong",
-        "0.7.0/sharded-eventual",
-        "0.7.0/sharded-strong",
-        "0.8.0/eventual",
-        "0.8.0/strong",
-        "0.8.0/sharded-eventual",
-        "0.8.0/sharded-strong",
-        "0.9.0/eventual",
-        "0.9.0/strong",
-        "0.9.0/sharded-eventual",
-        "0.9.0/sharded-strong",
-        "0.10.0/eventual",
-        "0.10.0/strong",
-        "0.10.0/sharded-eventual",
-        "0.10.0/sharded-strong",
-        "0.11.0/eventual",
-        "0.11.0/strong",
-        "0.11.0/sharded-eventual",
-        "0.11.0/sharded-strong",
-    ] {
+    let single = releases_from("0.1.0").map(|it| format!("{it}/eventual"));
+    for name in &Vec::from_iter(single.chain(released_clusters().map(|it| it.0))) {
         let file = fixture(&format!("{name}.backup")).display().to_string();
         if !name.contains("sharded") {
             assert_whole(&start_on(restored(&file), None).0, name);

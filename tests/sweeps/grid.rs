@@ -14,7 +14,7 @@ use std::{env, fs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-const RELEASES: [&str; 3] = ["0.8.0", "0.9.0", "0.10.0"];
+const RELEASES: [&str; 5] = ["0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0"];
 const VALUE_BYTES: [usize; 4] = [100, 20_000, 200_000, 1_000_000];
 const SEEDS: usize = 5;
 const WARM_UP_VALUES: usize = 2;

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::questions::{column, compare};
 use super::refuses;
-use crate::common::fixtures::fixture;
+use crate::common::fixtures::{fixture, releases_from};
 use crate::common::{eventually, quorumor, succeed};
 
 const SMALL: &str = "--peak --quick --keys 20 --values 8 --deadline 1m";
@@ -75,15 +75,7 @@ fn a_saved_report_gives_the_same_page_and_table() {
 #[test]
 fn a_released_report_is_drawn_and_its_fields_are_still_written() {
     let current = compare(&format!("{SMALL} --nodes 1"));
-    for file in [
-        "peak-0.7.0.json",
-        "peak-0.8.0.json",
-        "peak-0.9.0.json",
-        "peak-0.10.0.json",
-        "peak-0.11.0.json",
-    ]
-    .map(fixture)
-    {
+    for file in releases_from("0.7.0").map(|it| fixture(&format!("peak-{it}.json"))) {
         let released: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
         let page = succeed(quorumor().args(["report", "--html", "-"]).arg(file));
         assert!(page.contains("--peak") && page.contains("equal"), "{page}");

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::Value;
 
 use super::{file, refuses, run};
-use crate::common::fixtures::fixture;
+use crate::common::fixtures::{fixture, releases_from};
 
 /// Written by release 0.1.0; the file names its command.
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.1.0.json");
@@ -125,16 +125,16 @@ fn ratios_to_a_report_that_is_timed_by_stamp_get_a_warning() {
         let page = output("report --html -", &files);
         assert!(page.contains(NOTE) && page.contains("counts as present wherever the winner is"));
     }
-    let released = ["0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
+    let released = releases_from("0.7.0")
         .map(|it| fixture(&format!("compare-{it}-split.json")).display().to_string());
-    for baseline in released.iter().chain([&json]) {
-        assert!(!output(CUT, &["--baseline", baseline, "--fail-if", "p50>1.5x"]).contains(NOTE));
+    for baseline in released.chain([json]) {
+        assert!(!output(CUT, &["--baseline", &baseline, "--fail-if", "p50>1.5x"]).contains(NOTE));
     }
 }
 
 #[test]
 fn a_released_profile_with_ports_gives_its_released_times() {
-    for release in ["0.8.0", "0.9.0", "0.10.0", "0.11.0"] {
+    for release in releases_from("0.8.0") {
         let flags = format!(
             "compare --simulate --consistency eventual --strategies eager+push-pull --nodes 3 --values 20kb \
             --writes 100 --rate 5 --runs 1 --profiles ports.toml --baseline ../compare-{release}-ports.json \
@@ -148,7 +148,7 @@ fn a_released_profile_with_ports_gives_its_released_times() {
 
 #[test]
 fn a_profile_that_a_release_has_saved_gives_its_released_times() {
-    for release in ["0.9.0", "0.10.0", "0.11.0"] {
+    for release in releases_from("0.9.0") {
         let flags = format!(
             "compare --simulate --consistency strong --writes 100 --runs 1 --profiles saved.toml \
             --baseline ../compare-{release}-saved.json --fail-if ack.p50>1.2x --fail-if ack.p50<0.8x"
@@ -160,7 +160,7 @@ fn a_profile_that_a_release_has_saved_gives_its_released_times() {
 }
 
 #[test]
-fn released_recordings_timelines_and_plain_clients_are_drawn() {
+fn released_recordings_timelines_verdicts_and_plain_clients_are_drawn() {
     for (name, texts) in [
         ("compare-0.10.0-modes.json", ["One write", "slowed by n4"]),
         ("compare-0.10.0-partition.json", ["<svg", "refused"]),
@@ -168,6 +168,9 @@ fn released_recordings_timelines_and_plain_clients_are_drawn() {
         ("compare-0.11.0-modes.json", ["Where the time goes", "slowed by n4"]),
         ("compare-0.11.0-partition.json", ["<svg", "refused"]),
         ("peak-0.11.0-plain.json", ["<svg", "plain"]),
+        ("compare-0.12.0-modes.json", ["no violation", "not linearizable"]),
+        ("compare-0.12.0-partition.json", ["<svg", "not linearizable"]),
+        ("peak-0.12.0-plain.json", ["<svg", "plain"]),
     ] {
         let page = output("report --html -", &[&fixture(name).display().to_string()]);
         assert!(texts.iter().all(|text| page.contains(text)), "{name} lacks one of {texts:?}");
@@ -239,8 +242,10 @@ fn a_released_report_is_drawn_and_compared() {
     let page = output("report --html -", &[RELEASED, RELEASED]);
     assert_eq!(page.matches("<figure>").count(), 3);
     assert!(page.contains("no plot data") && page.contains(">1.00</td>"));
-    let latest = ["0.9.0", "0.10.0", "0.11.0"]
-        .map(|it| fixture(&format!("compare-{it}.json")).display().to_string());
+    let latest = Vec::from_iter(
+        releases_from("0.9.0")
+            .map(|it| fixture(&format!("compare-{it}.json")).display().to_string()),
+    );
     let earlier =
         [WITH_PLOTS, WITH_CONDITION, WITH_FAULT, WITH_VOTERS, WITH_TREE, BY_DOT, WITH_PORTS];
     for file in earlier.into_iter().chain(latest.iter().map(String::as_str)) {
@@ -257,9 +262,7 @@ fn exported_tables_keep_their_released_columns() {
         --down 1@50ms --nodes 3 --writes 20 --runs 1 --export";
     output(flags, &[&folder.path().display().to_string()]);
     for (release, name) in
-        ["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
-            .map(|it| [(it, "rows.csv"), (it, "writes.csv")])
-            .concat()
+        releases_from("0.4.0").flat_map(|it| [(it, "rows.csv"), (it, "writes.csv")])
     {
         let [released, current] = [&*fixture(release), folder.path()].map(|folder| {
             let text = fs::read_to_string(folder.join(name)).expect("a table");

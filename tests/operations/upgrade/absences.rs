@@ -3,7 +3,7 @@
 
 use tempfile::TempDir;
 
-use crate::common::fixtures::unpacked;
+use crate::common::fixtures::{releases_from, unpacked};
 use crate::common::fleet::{await_highest_level, await_mode, command, run};
 use crate::common::{NodeProcess, eventually};
 
@@ -155,22 +155,10 @@ fn late_writes_survive(layout: Layout) {
 
 #[test]
 fn late_writes_and_tickets_survive() {
-    late_writes_survive(("late", &[], "0.5.0"));
-    late_writes_survive(("late", &[], "0.6.0"));
-    late_writes_survive(("late", &[], "0.7.0"));
-    late_writes_survive(("late", &[], "0.8.0"));
-    late_writes_survive(("late", &[], "0.9.0"));
-    late_writes_survive(("late", &[], "0.10.0"));
-    late_writes_survive(("late", &[], "0.11.0"));
+    releases_from("0.5.0").for_each(|it| late_writes_survive(("late", &[], it)));
 }
 
 #[test]
 fn late_writes_and_tickets_survive_with_shards() {
-    late_writes_survive(("sharded-late", SHARDS, "0.5.0"));
-    late_writes_survive(("sharded-late", SHARDS, "0.6.0"));
-    late_writes_survive(("sharded-late", SHARDS, "0.7.0"));
-    late_writes_survive(("sharded-late", SHARDS, "0.8.0"));
-    late_writes_survive(("sharded-late", SHARDS, "0.9.0"));
-    late_writes_survive(("sharded-late", SHARDS, "0.10.0"));
-    late_writes_survive(("sharded-late", SHARDS, "0.11.0"));
+    releases_from("0.5.0").for_each(|it| late_writes_survive(("sharded-late", SHARDS, it)));
 }

@@ -1,11 +1,9 @@
 //! What 0.7.0 added to a data directory: the records of conflicts, past origins, copies in the log and database 16.
 //! `conflicts` in `fixtures/write.sh` has their history.
 
-use crate::common::fixtures::{fixture, start_strong};
+use crate::common::fixtures::{fixture, releases_from, start_cluster};
 use crate::common::fleet::{command, run};
 use crate::common::{NodeProcess, eventually};
-
-const RELEASES: [&str; 5] = ["0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"];
 
 /// The node has the fixture's keys, and shows none of its probes.
 fn assert_keys(node: &NodeProcess) {
@@ -22,7 +20,7 @@ fn assert_keys(node: &NodeProcess) {
 }
 
 fn records_and_names_survive(release: &str, name: &str, flags: &[&str]) {
-    let (_directories, nodes) = start_strong(release, name, flags);
+    let (_directories, nodes) = start_cluster(release, name, "strong", flags);
     let answered = |arguments: &[&str]| {
         eventually("all members to answer", || {
             Some(command(&nodes[1], arguments)).filter(|it| it.status.success())
@@ -54,14 +52,14 @@ fn records_and_names_survive(release: &str, name: &str, flags: &[&str]) {
 
 #[test]
 fn records_and_names_survive_without_shards() {
-    for release in RELEASES {
+    for release in releases_from("0.7.0") {
         records_and_names_survive(release, "conflicts", &[]);
     }
 }
 
 #[test]
 fn records_and_names_survive_with_shards() {
-    for release in RELEASES {
+    for release in releases_from("0.7.0") {
         records_and_names_survive(release, "sharded-conflicts", &["--shards=2", "--replicas=3"]);
     }
 }

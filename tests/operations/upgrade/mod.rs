@@ -6,6 +6,7 @@
 mod absences;
 mod conflicts;
 mod cutoffs;
+mod deadlines;
 mod released;
 mod stopped;
 

@@ -1,4 +1,4 @@
-//! Clusters that were stopped under a release with which this build does not link. `behind` and `away` in
+//! Clusters that were stopped under an earlier release, while one member was behind. `behind`, `limits` and `away` in
 //! `fixtures/write.sh` have their history.
 
 use tempfile::TempDir;
@@ -90,6 +90,18 @@ fn a_voter_replays_the_log_of_0_4_0() {
 #[test]
 fn a_voter_replays_the_log_of_0_5_0() {
     a_voter_replays_the_log_of("0.5.0", "not valid JSON", false);
+}
+
+/// The disks were small, so the log's entries limit their writes. The voter discards the same one on a large disk.
+#[test]
+fn a_voter_replays_the_limits_of_0_12_0() {
+    let mut cluster = Stopped::start("0.12.0", "limits", "strong");
+    cluster.start_next();
+    cluster.assert_converged();
+    for at in 0..3 {
+        assert_eq!(cluster.ask(at, "MGET small last"), "v v");
+        assert_eq!(cluster.ask(at, "EXISTS large"), "0");
+    }
 }
 
 fn an_absent_member_of_0_2_0_merges_its_writes(mode: &str) {
