@@ -744,10 +744,12 @@ impl<T> Route<T> {
                         pending.hedge.second_replica.map(|it| self.transfers.pending_at(it, *id));
                     self.transfers.pending_at(to, *id).max(second.flatten())
                 }
+                // In strong mode the node's own replica ends every wait by its own deadlines.
+                Some(_) if self.epoch.is_strong() && self.own_replica.is_some() => Some(now),
                 // The batch waits for a replica and not for data, so no transfer extends its timeouts.
                 None if !pending.awaits_catch_up && !may_have_late_writes => None,
-                // The batch waits for a replica to catch up, or is at the node's own replica, which has its own
-                // deadlines. Any transfer of the shard counts.
+                // The batch waits for a replica to catch up, or is at the node's own replica.
+                // Any transfer of the shard counts.
                 _ => self.transfers.progressed_at(),
             });
         }

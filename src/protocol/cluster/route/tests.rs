@@ -130,6 +130,26 @@ fn a_shard_without_a_live_replica_is_an_error() {
     assert_eq!(harness.route.pending_bytes, 0);
 }
 
+/// The replica may hold a batch for longer than `REPLY_TIMEOUT`, for reasons that the route does not see. For example,
+/// a voter reports that it is still working on the replica's late writes.
+#[test]
+fn a_batch_waits_for_the_own_replica_while_that_exists() {
+    let (mut harness, me) = (RouteHarness::new(), NodeId(0));
+    harness.route.epoch = Epoch(1);
+    harness.place(&[me, A], &[A]);
+    let own_replica = OwnReplica { epoch: None, resumed_late_dots: Vec::new() };
+    harness.route.update_own_replica(NOW, Some(own_replica));
+    harness.submit(&[(1, CallKind::Read), (2, CallKind::Write)]);
+    assert_eq!(harness.take_sent().0, me);
+    harness.route.tick(NOW + 2 * REPLY_TIMEOUT, &mut harness.out);
+    assert_eq!(harness.out.outcomes, []);
+
+    harness.route.update_own_replica(NOW + 2 * REPLY_TIMEOUT, None);
+    harness.route.tick(NOW + 3 * REPLY_TIMEOUT, &mut harness.out);
+    let unknown = Outcome::failed(Refusal::Unknown);
+    assert_eq!(harness.out.outcomes, [(0, unknown.clone()), (1, unknown)]);
+}
+
 /// Returns a route in strong mode, and the batch of two writes with tickets that it has sent to `A`.
 fn strong_harness() -> (RouteHarness, Batch) {
     let mut harness = RouteHarness::new();
