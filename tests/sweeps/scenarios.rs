@@ -256,13 +256,7 @@ fn rare_loads_with_pictures_make_progress() {
 
 #[test]
 fn rare_loads_with_shards_make_progress() {
-    assert_pictures_hold("shards-pictures", &[1_250_416]);
-}
-
-#[test]
-#[ignore = "a known fault"]
-fn known_fault_a_small_write_beside_pictures_in_shards_ends_in_unknown() {
-    assert_pictures_hold("shards-pictures", &[31_070_311]);
+    assert_pictures_hold("shards-pictures", &[1_240_258, 1_250_416, 31_070_311]);
 }
 
 #[test]
@@ -271,20 +265,8 @@ fn late_writes_are_not_sent_again_for_a_voter_that_is_still_joining() {
 }
 
 #[test]
-#[ignore = "a known fault"]
-fn known_fault_a_read_times_out_beside_voter_changes_on_a_narrow_medium() {
-    assert_pictures_hold("shards-pictures", &[1_240_258]);
-}
-
-#[test]
 fn rare_loads_make_progress_during_an_upgrade() {
-    assert_pictures_hold("pictures", &[900_122, 900_290, 900_810]);
-}
-
-#[test]
-#[ignore = "a known fault"]
-fn known_fault_a_small_write_is_slow_after_a_short_failover() {
-    assert_pictures_hold("pictures", &[9_200_122]);
+    assert_pictures_hold("pictures", &[900_122, 900_290, 900_810, 9_200_122]);
 }
 
 #[test]

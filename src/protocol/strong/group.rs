@@ -42,6 +42,7 @@ pub(crate) use timing::Timing;
 pub(crate) use waves::Bundle;
 
 mod format;
+mod hedging;
 mod timing;
 mod waves;
 mod window;
@@ -132,8 +133,9 @@ pub(crate) struct Group {
     current_timing: Timing,
     /// The time of the last call.
     now: Time,
-    /// How far [`Group::pad_slots`] has advanced the library's clock beyond `now`.
+    /// How far `hedging` has advanced the library's clock beyond `now`.
     clock_lead: Duration,
+    forwards: hedging::Forwards,
     /// Until when the voters may be storing a large proposal. Timers wait for that.
     large_proposal_until: Time,
     /// No timer fires before this.
@@ -227,6 +229,7 @@ impl Group {
             current_timing: timing,
             now,
             clock_lead: Duration::ZERO,
+            forwards: hedging::Forwards::default(),
             large_proposal_until: now,
             paused_until: now,
             voter_change_pause_until: None,
@@ -477,55 +480,6 @@ impl Group {
     /// Lets no timer fire before `until`.
     pub(crate) fn pause_until(&mut self, until: Time) {
         self.paused_until = self.paused_until.max(until);
-    }
-
-    /// Fills slots with copies of `entry` without waiting for the primary, one copy per slot. The library replaces a
-    /// dead primary only after a number of slots, and `log::takeover` calls this to get through them quickly. It fills
-    /// the window, or stops at the slot at which the next primary takes over. Returns false, and does nothing, if too
-    /// few slots are free.
-    ///
-    /// Normally a backup proposes an entry itself only after a hedge delay. The library has one such timer per entry,
-    /// and gives each entry a slot of its own if their timers fire one by one. This method fires them without waiting,
-    /// by advancing the library's clock. That is safe, because the library's safety never depends on timing.
-    pub(crate) fn pad_slots(&mut self, now: Time, entry: &Bytes) -> bool {
-        let (next_slot, window) = (self.decided_slot_count(), u64::from(self.window_slots()));
-        let next_configuration_start = parse_configurations(&self.core_state())
-            .into_iter()
-            .flatten()
-            .map(|(first_slot, _)| first_slot)
-            .find(|first_slot| *first_slot > next_slot);
-        let end = next_configuration_start.unwrap_or(u64::MAX).min(next_slot + window);
-        let free_slots = end.saturating_sub(self.recorded_end());
-        // Advancing the clock also makes the library retransmit its undecided slots early. To do that rarely, wait
-        // until half a window is free, unless these are the last slots before the next configuration.
-        if free_slots == 0 || free_slots < window / 2 && Some(end) != next_configuration_start {
-            return false;
-        }
-        let mut slots_to_start = 0;
-        for _ in 0..free_slots {
-            // Propose each entry at its own instant, so that their hedge timers differ.
-            self.clock_lead += Duration::from_nanos(1);
-            slots_to_start += u64::from(self.propose(now, entry.clone()).is_ok());
-        }
-        let last_hedge_at = self.library_time(now).0 + timing::HEDGE_MAX.as_nanos() as u64;
-        // Other timers may be due in between, so allow more wake-ups than there are entries.
-        let wakes_max = free_slots + 2 * FUTURE_REQUESTS_MAX as u64;
-        for _ in 0..wakes_max {
-            let Some(due) = self
-                .library
-                .next_deadline()
-                .filter(|due| slots_to_start > 0 && due.0 <= last_hedge_at)
-            else {
-                break;
-            };
-            self.clock_lead = self.clock_lead.max(Time::from_nanos(due.0).since(self.now));
-            let hedges_before = self.library.metrics().hedged;
-            self.wake(now);
-            // If several entries' timers fire together, as those of older, overdue entries do, they all go into one
-            // slot. So a wake-up counts as at most one started slot.
-            slots_to_start -= u64::from(self.library.metrics().hedged > hedges_before);
-        }
-        true
     }
 
     /// Fires the timers that are due.

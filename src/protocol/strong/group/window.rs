@@ -50,6 +50,10 @@ impl Proposals {
         number
     }
 
+    pub(super) fn undecided_count(&self) -> u64 {
+        self.undecided.len() as u64
+    }
+
     /// Whether an undecided proposal was made before the log had reached `slot`.
     pub(super) fn has_undecided_from_before(&self, slot: u64) -> bool {
         self.undecided.first_key_value().is_some_and(|(_, made_at)| *made_at < slot)

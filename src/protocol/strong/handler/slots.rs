@@ -53,12 +53,20 @@ impl InputHandler<'_> {
     /// 2. Truncating the log.
     /// 3. Proposing empty entries, because a new voter set takes effect only some slots after its decision.
     /// 4. Continuing to replace the primary.
-    /// 5. At a backup, changing the number of slots that may be undecided at once (the *window*).
+    /// 5. Proposing entries that went to a former or lost primary.
+    /// 6. At a backup, changing the number of slots that may be undecided at once (the *window*).
     fn start_more_log_work(&mut self) -> bool {
         self.log.start_wave(self.now)
             || self.log.truncate(self.state, self.gossip.peers(), self.hard_state, self.now)
             || self.with_requests(|requests, cx| requests.pad_until_reconfigured(cx))
             || self.continue_takeover()
+            || self.log.hedge_stranded(
+                self.state,
+                self.gossip.peers(),
+                self.hard_state,
+                self.now,
+                self.output,
+            )
             || self.log.fit_window(self.gossip.peers(), self.hard_state, self.now)
     }
 

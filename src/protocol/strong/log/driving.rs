@@ -114,6 +114,26 @@ impl Log {
         self.role.group_mut().is_some_and(|group| group.start_wave(now))
     }
 
+    /// Proposes the entries that this voter has forwarded in vain, to a former or lost primary. Returns whether there
+    /// were any.
+    pub(crate) fn hedge_stranded(
+        &mut self,
+        state: &mut Replicated,
+        peers: &Peers,
+        hard_state: &HardState,
+        now: Time,
+        output: &mut Output,
+    ) -> bool {
+        let is_linked =
+            |voter| hard_state.node_of(voter).is_some_and(|it| peers.live(it).is_some());
+        let has_hedged = self.role.group_mut().is_some_and(|it| it.hedge_stranded(now, is_linked));
+        if has_hedged {
+            // The library sends nothing until this voter's earlier records are durable.
+            self.request_sync(state, output);
+        }
+        has_hedged
+    }
+
     /// In strong mode, a member that does not follow the log gets the log's writes by gossip. If `output` appends such
     /// writes without a sync, this makes the log's next *poll*, its periodic check for pending work, request one. They
     /// then become durable as quickly as at a voter that follows the log.

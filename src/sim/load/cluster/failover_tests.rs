@@ -23,11 +23,11 @@ struct Case {
 }
 
 impl Cluster {
-    fn replica(&self, node: usize) -> &crate::protocol::shard::Shard {
+    pub(super) fn replica(&self, node: usize) -> &crate::protocol::shard::Shard {
         self.world.data_replicas().find(|(host, ..)| *host == node).unwrap().2
     }
 
-    fn primary_named_at(&self, node: usize) -> Option<usize> {
+    pub(super) fn primary_named_at(&self, node: usize) -> Option<usize> {
         self.replica(node).strong_status().primary.map(index_of)
     }
 
@@ -91,7 +91,7 @@ fn fail_over(case: &Case) -> Result<Duration, Violation> {
 
 /// Every minority of five voters that has the primary, with each other backup as the far one, or none.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_role_passes_to_a_reachable_voter_whichever_minority_is_gone() {
     let minorities = [vec![], vec![1], vec![2], vec![3], vec![4]];
     let mut seed = 0;
@@ -108,7 +108,7 @@ fn the_role_passes_to_a_reachable_voter_whichever_minority_is_gone() {
 /// The primary's node returns without its data, before the others have noticed that it was gone. It is linked, but
 /// its former vote answers nothing.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_primary_that_returns_empty_is_replaced() -> Result<(), Violation> {
     for (seed, has_shards) in (0..8).zip([false, true].into_iter().cycle()) {
         let mut conditions = Conditions::new(3, Profile::builtin("lan").unwrap());
@@ -148,7 +148,7 @@ fn fail_over_at_random(seed: u64) {
 /// The majority that is left needs the far voter for every slot, which takes 20 ms. A write may have to wait for one
 /// slot, and a write at the far voter has 20 ms more to travel. It must not also have to compete for its slot.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn writes_are_quick_again_while_the_majority_needs_a_far_voter() -> Result<(), Violation> {
     let (lost, far) = (vec![4, 6], Some(3));
     let case = Case { seed: 60_393, voters: 7, has_shards: false, lost, far, pause: 10 * MS };
@@ -158,7 +158,7 @@ fn writes_are_quick_again_while_the_majority_needs_a_far_voter() -> Result<(), V
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn random_minorities_are_replaced() {
     (0..8).for_each(fail_over_at_random);
 }
@@ -166,7 +166,7 @@ fn random_minorities_are_replaced() {
 /// The campaign past a lost successor is decided late. Meanwhile the library passes the role on twice, and writes
 /// that were forwarded to the lost successor must not wait until the campaign has taken effect.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn writes_for_a_lost_successor_do_not_wait_for_a_late_campaign() {
     fail_over_at_random(60_337);
 }
