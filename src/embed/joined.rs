@@ -37,7 +37,6 @@ pub(crate) struct InvitationPayload {
     /// The settings that all members must share, as TOML.
     settings: String,
     /// Whether the inviter guards its data with a password. The password itself stays there.
-    #[serde(default)]
     has_password: bool,
 }
 

@@ -5,6 +5,9 @@ use std::time::Duration;
 use jiff::fmt::friendly::{SpanParser, SpanPrinter};
 use jiff::{SignedDuration, Span, SpanRound, Timestamp, Unit};
 
+const EXPECTED: &str = "expected a time with its unit, such as 250us, 1.5s, 1h30m or 7d; larger units come first, and only \
+    the last may have a fraction, if it is hours or less";
+
 /// Parses a duration such as `250us`, `1.5s` or `1h 30m`. Only 0 needs no unit.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let span = match text.trim() {
@@ -15,7 +18,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     };
     // Months and years need a date from which to count.
     span.and_then(|span| span.to_duration(jiff::civil::date(1970, 1, 1)).ok()?.try_into().ok())
-        .ok_or_else(|| "expected a time with its unit, such as 250us, 1.5s, 10m, 2h or 7d".into())
+        .ok_or_else(|| EXPECTED.to_owned())
 }
 
 /// Formats a duration exactly, in ASCII, as in `1m 30s` or `1ms 250us`. It shows at most 10,000 years.

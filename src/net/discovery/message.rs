@@ -195,9 +195,9 @@ mod tests {
         [0, flags, questions, 0, 0, additional].map(u16::to_be_bytes).concat()
     }
 
-    /// Nodes of 0.11.0 send these bytes, in which only the names of the address records are compressed.
+    /// Only the names of the address records are compressed.
     #[test]
-    fn the_packets_of_the_previous_release_are_understood() {
+    fn packets_that_are_written_out_by_hand_are_understood() {
         let service = "\x09_quorumor\x04_udp\x05local\0";
         assert_eq!(encode_query(), [&header(0, 1, 0), service.as_bytes(), &[0, 12, 0, 1]].concat());
         let response = b"\

@@ -33,7 +33,7 @@ pub(super) struct Message {
     pub(super) received: Place,
     pub(super) kind: Kind,
     pub(super) slot: Option<u64>,
-    /// Unknown below wire level 30.
+    /// Known only in a trace.
     pub(super) bytes: Option<usize>,
 }
 
