@@ -163,7 +163,7 @@ impl Reader {
         let line = line.replace("cargo run -- ", "quorumor ");
         let line = Vec::from_iter(line.split_whitespace().map(|word| word.trim_matches('\'')));
         match line[..] {
-            // CI runs these itself, which `tests/tidy.rs` checks.
+            // The gate runs these itself, which `tests/tidy.rs` checks.
             ["cargo", ..] => {}
             ["quorumor", "dev", ..] => {
                 self.start_in_terminal("dev", &line[1..]);
@@ -223,7 +223,13 @@ impl Reader {
         for section in &sections {
             let printed = self.follow(section);
             match section.lines().next().unwrap() {
-                "Install, run, test" => assert!(printed.ends_with("\nhello"), "{printed}"),
+                "Install, run, test" => {
+                    assert!(
+                        printed.contains("\nhello") && printed.contains("Result:"),
+                        "{printed}"
+                    );
+                    assert!(self.report("server").contains("<figure>"));
+                }
                 ALONE => {
                     assert!(printed.contains("lost"), "{printed}");
                     self.await_output("dev", "dev2's write lost");
