@@ -524,7 +524,7 @@ fn no_forbidden_words() {
     let mut all = rust_files();
     all.extend([files("netconfig", ""), files("examples", ".md"), files(".ci", "")].concat());
     all.extend([files("docs", ".md"), files("tests/tools", "")].concat());
-    all.extend(["tests/run", "tests/setup", "tests/platform"].map(str::to_owned));
+    all.extend(["tests/full", "tests/run", "tests/setup", "tests/platform"].map(str::to_owned));
     let top = TOP_LEVEL.iter().filter(|name| root().join(name).is_file() && **name != "Cargo.lock");
     all.extend(top.map(|name| (*name).to_owned()));
     none(judge(&all, says_nothing_forbidden));
@@ -791,13 +791,13 @@ fn names_every_dependency(manifest: &toml::Table, page: &str) -> Vec<String> {
     untold.iter().map(|(n, v)| format!("docs/development.md: no row `{n}` | {v} |")).collect()
 }
 
-/// One crate, with the features that CI builds both ways.
+/// One crate, with the features that the checks build both ways.
 fn is_one_crate(manifest: &toml::Table) -> Vec<String> {
     let features = manifest.get("features").and_then(toml::Value::as_table).into_iter().flatten();
     let features =
         features.map(|(name, _)| name.as_str()).filter(|it| !["default", "cli"].contains(it));
     let surplus = features.chain(manifest.contains_key("workspace").then_some("workspace"));
-    surplus.map(|name| format!("Cargo.toml: `{name}` is a build that CI does not check")).collect()
+    surplus.map(|name| format!("Cargo.toml: `{name}` is a build that nothing checks")).collect()
 }
 
 fn manifest() -> toml::Table {

@@ -1,4 +1,4 @@
-# Builds the archives for a tag such as v0.3.0, and attaches them to a draft release.
+# Builds the archives for a tag such as v0.3.0, and attaches them to a draft release if all checks pass.
 name: release
 
 on:
@@ -13,6 +13,9 @@ env:
   RUSTUP_TOOLCHAIN: "1.95"
 
 jobs:
+  check:
+    uses: ./.github/workflows/check.yml
+
   build:
     strategy:
       fail-fast: false
@@ -41,8 +44,8 @@ jobs:
 
   publish:
     # A target that fails costs only its own archive.
-    if: ${{ !cancelled() && github.ref_type == 'tag' }}
-    needs: build
+    if: ${{ !cancelled() && github.ref_type == 'tag' && needs.check.result == 'success' }}
+    needs: [build, check]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -293,7 +293,7 @@ mod tests {
     /// Each strategy reaches all 40 nodes, both by rounds alone and with eager pushes. That is far more nodes than the
     /// fan-out, so the pushes must be relayed.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn every_strategy_reaches_all_nodes() {
         for strategy in [Strategy::Push, Strategy::Pull, Strategy::PushPull] {
             for eager in [false, true] {

@@ -236,7 +236,7 @@ fn a_vector_merged_early_is_noticed() {
 
 /// After an early merge of the vector, the receiver skips the later chunks' cells as already known.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_vector_merged_early_loses_what_comes_later() {
     let mutation = MutationTest::new("bulk", merge_early).muting(&["vector"]);
     mutation.assert_detected("shown", "has reached it");
@@ -257,7 +257,7 @@ fn a_superseded_cell_that_is_skipped_is_noticed() {
 
 /// If the only node with the skipped replacement then crashes, the others differ permanently.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_superseded_cell_that_is_skipped_makes_nodes_differ_for_ever() {
     let muted = &["vector", "shown", "batch", "conflict", "alarm", "acknowledged"];
     // Repair is turned off, because it would hide the divergence.
@@ -272,7 +272,7 @@ fn a_superseded_cell_that_is_skipped_makes_nodes_differ_for_ever() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_forged_value_in_a_message_is_noticed() {
     let forge = || change_writes(|_, write| write.cells[0].content = Content::from(&b"forged"[..]));
     MutationTest::new("calm", forge).assert_detected("invented", "forged");
@@ -281,7 +281,7 @@ fn a_forged_value_in_a_message_is_noticed() {
 /// With the check of messages muted (it has a name of its own for that), the forged value is detected when a node
 /// serves it.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_forged_value_in_a_store_is_noticed() {
     let forge = || change_writes(|_, write| write.cells[0].content = Content::from(&b"forged"[..]));
     let mutation = MutationTest::new("calm", forge).muting(&["invented in messages"]);
@@ -297,7 +297,7 @@ fn a_partial_write_is_noticed() {
 
 /// A cell's `seen` lists the versions that its writer knew. Without it, an ordinary overwrite looks concurrent.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_false_conflict_is_noticed() {
     let clear_seen = || {
         change_writes(|_, write| {
@@ -360,7 +360,7 @@ fn a_false_confirmation_is_noticed() {
 
 /// Every round opens with the hash of an empty vector, so peers go on to exchange digests although they agree.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn traffic_after_convergence_is_noticed() {
     let falsify_digests = || -> Tamper {
         Box::new(|_, _, envelope| {
@@ -376,7 +376,7 @@ fn traffic_after_convergence_is_noticed() {
 
 /// All pushes and deltas are dropped, so no write leaves its node.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_cluster_that_never_agrees_is_noticed() {
     let drop_writes = || -> Tamper {
         Box::new(|_, _, envelope| {
@@ -388,7 +388,7 @@ fn a_cluster_that_never_agrees_is_noticed() {
 
 /// A node restarts empty, and the checkers are not notified of its crash. To them, its vector has lost dots.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_vector_that_shrinks_is_noticed() {
     let mutation = MutationTest {
         hidden_loss: HiddenLoss::ReusesOrigin,
@@ -399,7 +399,7 @@ fn a_vector_that_shrinks_is_noticed() {
 
 /// A node restarts empty under its previous origin, and so numbers its writes from 1 again.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_dot_that_is_used_twice_is_noticed() {
     let mutation = MutationTest {
         hidden_loss: HiddenLoss::ReusesOrigin,
@@ -412,7 +412,7 @@ fn a_dot_that_is_used_twice_is_noticed() {
 
 /// A node restarts empty, so its keys go back to older versions while it catches up.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_stamp_that_goes_back_is_noticed() {
     let mutation = MutationTest {
         hidden_loss: HiddenLoss::RestartsEmpty,
@@ -423,7 +423,7 @@ fn a_stamp_that_goes_back_is_noticed() {
 
 /// A node restarts empty and has lost a delete. It then gets the deleted value from a peer that lacks the delete.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_deletion_that_is_undone_is_noticed() {
     let mutation = MutationTest::new("batches", no_tampering);
     let mutation = MutationTest {
@@ -468,7 +468,7 @@ fn too_many_exchanges_are_noticed() {
 
 /// Gossip with a peer that has missed deletes whose tombstones are already collected resurrects the deleted keys.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn gossip_with_a_peer_behind_the_horizon_is_noticed() {
     let mutation = MutationTest {
         injected_bug: InjectedBug::AdmitsAllPeers,
@@ -507,7 +507,7 @@ fn collection_bug(scenario: &'static str, injected_bug: InjectedBug) -> Mutation
 /// If a tombstone is collected before every node has it, the deleted value reappears at nodes whose vector contains the
 /// delete.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_tombstone_collected_too_early_is_noticed() {
     for scenario in ["deletes", "returns"] {
         let mutation =
@@ -576,7 +576,7 @@ fn relaying_a_superseded_write_is_noticed() {
 /// they collect the tombstone. The member later merges their vectors, and so claims a delete that no peer can send it
 /// any more.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn trusting_an_earlier_incarnations_report_is_noticed() {
     let mutation = collection_bug("retire-in-partition", InjectedBug::KeepsOldReports);
     MutationTest { change_plan: crash_repeatedly, ..mutation }.assert_detected("vector", "claims");
@@ -585,7 +585,7 @@ fn trusting_an_earlier_incarnations_report_is_noticed() {
 /// A member sends a write before it has the delete that supersedes it. With this bug, the others collect the tombstone
 /// while that write is still in flight.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn collecting_without_all_reported_writes_is_noticed() {
     let mutation =
         MutationTest { first_seed: 975, ..collection_bug("deletes", InjectedBug::IgnoresReports) };
@@ -594,7 +594,7 @@ fn collecting_without_all_reported_writes_is_noticed() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn an_unpurged_expired_key_is_noticed() {
     let mutation = collection_bug("deadlines", InjectedBug::KeepsExpired);
     mutation.assert_detected("expired", "keys with deadlines that have passed are left");
@@ -603,7 +603,7 @@ fn an_unpurged_expired_key_is_noticed() {
 /// A node purges an expired key without waiting for the other nodes' reports on how far their expiry has advanced. A
 /// node that still has the key then reports corruption.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_key_purged_too_early_is_noticed() {
     let mutation = collection_bug("deadlines", InjectedBug::PurgesEarly);
     mutation.assert_detected("alarm", "but other cells");

@@ -612,7 +612,7 @@ mod tests {
 
     /// A replay passes the number of nodes that the seed had drawn, which must give the same plan.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn naming_the_number_of_nodes_changes_nothing_else() {
         for scenario in all() {
             for seed in 0..20 {

@@ -23,7 +23,7 @@ fn assert_all_pass(verdicts: impl Iterator<Item = Verdict>) {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn every_unpartitioned_scenario_passes() {
     for seed in [CURRENT_LEVEL_SEED, PREVIOUS_LEVEL_SEED, OLDEST_LEVEL_SEED] {
         assert_all_pass(scenario::all().map(|it| trial::run(it.plan(seed, None), None)));
@@ -31,7 +31,7 @@ fn every_unpartitioned_scenario_passes() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn every_partitioned_scenario_passes() {
     for seed in [CURRENT_LEVEL_SEED, PREVIOUS_LEVEL_SEED] {
         assert_all_pass(partitioned::SCENARIOS.iter().map(|it| it.run(seed, None, None)));
@@ -39,14 +39,14 @@ fn every_partitioned_scenario_passes() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn every_scenario_with_large_values_passes() {
     let run = |seed| load::SCENARIOS.iter().map(move |it| it.run(seed, None, None));
     assert_all_pass([PREVIOUS_LEVEL_SEED, CURRENT_LEVEL_SEED].into_iter().flat_map(run));
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_seed_chooses_the_wire_level() {
     for (seed, flag) in
         [(CURRENT_LEVEL_SEED, "--wire-level 32"), (PREVIOUS_LEVEL_SEED, "--wire-level 31")]

@@ -44,7 +44,7 @@ fn inject(bug: InjectedBug) -> impl Fn(&mut Plan) {
 
 /// A read that queries no other voter can return a stale value.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_read_without_a_majority_is_caught() {
     assert_caught("log", inject(InjectedBug::ReadsAlone), Some(3), &["linearizable"]);
 }
@@ -52,7 +52,7 @@ fn a_read_without_a_majority_is_caught() {
 /// A pipeline's `WATCH` goes through the log because of a TTL, while the `GET` after it queries a majority and
 /// overtakes it.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_read_that_overtakes_another_is_caught() {
     for checker in ["lost-update", "order"] {
         assert_caught("log-brief", inject(InjectedBug::SplitsReads), Some(3), &[checker]);
@@ -61,7 +61,7 @@ fn a_read_that_overtakes_another_is_caught() {
 
 /// A write that its node has given up must not take effect later. The checker `past` watches for that.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_write_from_an_ended_term_is_caught() {
     for bug in [InjectedBug::IgnoresCutoffs, InjectedBug::SkipsCutoffs] {
         assert_caught("log-away", inject(bug), None, &["past"]);
@@ -70,7 +70,7 @@ fn a_write_from_an_ended_term_is_caught() {
 
 /// A TTL that starts from a lagging clock ends too soon. The checker `lease` measures locks in true time.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_lock_that_expires_early_is_caught() {
     for bug in [InjectedBug::StartsTtlsEarly, InjectedBug::TrustsOwnClocks] {
         assert_caught("log-away", inject(bug), None, &["lease"]);
@@ -79,14 +79,14 @@ fn a_lock_that_expires_early_is_caught() {
 
 /// A write that is acknowledged before it is decided may never be committed.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn an_answer_before_the_decision_is_caught() {
     assert_caught("log", inject(InjectedBug::AnswersEarly), Some(3), &["linearizable"]);
 }
 
 /// A voter that acknowledges records before it syncs them can lose them in a crash.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn an_answer_before_the_sync_is_caught() {
     assert_caught(
         "log-flip-flop",
@@ -99,7 +99,7 @@ fn an_answer_before_the_sync_is_caught() {
 /// The flip-flop scenario: two nodes fail in turn and each continues alone, so each loses the other's writes. This is
 /// why f+1 nodes do not suffice to tolerate f failures.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn continuing_without_a_majority_is_caught() {
     assert_caught(
         "log-flip-flop",
@@ -111,7 +111,7 @@ fn continuing_without_a_majority_is_caught() {
 
 /// Shows that the workload includes scripts, transactions and a stream, and that their results are checked.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn defects_of_scripts_transactions_and_streams_are_caught() {
     for (defect, scenario, checker) in [
         (Defect::MisdirectsScripts, "log-brief", "linearizable"),
@@ -127,7 +127,7 @@ fn defects_of_scripts_transactions_and_streams_are_caught() {
 
 /// Nodes negotiate the wire level of this build, unless the seed limits them to an older one.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_trial_reaches_its_wire_level() {
     for (scenario, seed, level) in [
         ("log", 1, LEVEL_MAX),

@@ -245,7 +245,7 @@ fn cases(voter_count: usize) -> impl Iterator<Item = (bool, usize)> {
 /// A voter's syncs stop completing, and a client there keeps writing. A read at that voter must then succeed within a
 /// second. Its value must also be final: after the disk has recovered, no write that timed out may take effect.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_voter_with_a_hung_disk_serves_reads_after_a_write_has_timed_out() {
     for (is_partitioned, voter_index) in cases(2) {
         let mut cluster = TimingCluster::new(is_partitioned);
@@ -273,7 +273,7 @@ fn a_voter_with_a_hung_disk_serves_reads_after_a_write_has_timed_out() {
 /// down, and locks must still last exactly their TTL. No command has set a TTL before, so the voters must have noticed
 /// the fast clock by themselves.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
     for (is_partitioned, voter_index) in cases(2) {
         for jumps in [false, true] {
@@ -338,7 +338,7 @@ fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
 /// cases `down_count` other voters are down, so that it is part of a bare majority. That first lock may be refused or
 /// end in `UNKNOWN`, but must not expire early if it is granted. A later lock must be granted.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_paused_machine_grants_no_short_lock() {
     for (is_partitioned, voter_index) in cases(2) {
         for (voters, pause_milliseconds, down_count) in
@@ -374,7 +374,7 @@ fn a_paused_machine_grants_no_short_lock() {
 /// that was paused, that voter counts the TTL from its lagging clock, so the lock would be short. The client must then
 /// not get `OK`, either from that voter or from another one that answers a retry.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_forwarded_lock_is_not_short_after_a_pause() {
     for (is_partitioned, voter_index) in cases(3) {
         let mut cluster = TimingCluster::new(is_partitioned);
@@ -405,7 +405,7 @@ fn only_a_write_that_sets_a_ttl_fails_after_a_pause() {
 /// A voter crashes at each stage of a forwarded lock request, in steps of 250 µs. Another voter completes the request,
 /// or returns its stored reply.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_forwarded_lock_survives_its_voter() {
     for (is_partitioned, voter_index) in cases(3) {
         let mut cluster = TimingCluster::new(is_partitioned);
@@ -433,7 +433,7 @@ fn a_forwarded_lock_survives_its_voter() {
 /// The count depends on which backups a busy primary asks, and it chooses them anew only every 128 slots. So each
 /// sample has enough writes for several such choices.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
     for (voters, profile) in [(3, "lan"), (5, "lan"), (3, "wifi")] {
         let [without_check, with_check] =
@@ -472,7 +472,7 @@ fn confirming_the_start_of_a_ttl_costs_no_time_and_few_messages() {
 /// On narrow links, clock readings are slow and queue behind large values. A voter must not mistake that delay for a
 /// pause of its machine.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn locks_are_granted_beside_large_values_and_a_slow_voter() {
     for is_partitioned in [false, true] {
         let mut cluster = TimingCluster::with_plan(is_partitioned, 3, "narrow", |_| ());
@@ -509,7 +509,7 @@ fn locks_are_granted_beside_large_values_and_a_slow_voter() {
 /// The whole network is down for 7 s. Before and during that, clients at every node send more writes than a voter
 /// proposes at once. Each must be answered in time, and applied at most once.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
     for is_partitioned in [false, true] {
         for detection in [FAILURE_DETECTION_DELAY, 8 * SECOND] {
@@ -560,7 +560,7 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
 
 /// Each write has its own timeout of 4.5 s, even if it shares a log entry with writes that have waited longer.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_write_is_not_given_up_with_an_older_one() {
     for is_partitioned in [false, true] {
         let mut cluster = TimingCluster::new(is_partitioned);
@@ -580,7 +580,7 @@ fn a_write_is_not_given_up_with_an_older_one() {
 
 /// The round trip of 4.8 s exceeds the usual timeout of a write, and the write must succeed nevertheless.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_write_over_slow_links_gets_more_time() {
     for is_partitioned in [false, true] {
         let mut cluster = TimingCluster::new(is_partitioned);

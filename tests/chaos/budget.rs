@@ -348,7 +348,7 @@ fn a_quota_is_a_small_disk() {
 /// run in fifty meets the quota with more data than a snapshot has room for, and the delete then gets `UNKNOWN`.
 #[test]
 #[ignore = "a known fault"]
-fn known_fault_writes_can_outrun_the_probe_for_a_quota() {
+fn known_fault_writes_can_outrun_the_probe_for_a_quota_by_chance() {
     a_quota_is_filled_and_emptied("interval");
 }
 

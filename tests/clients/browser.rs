@@ -11,7 +11,7 @@ fn the_pages_work_in_chromium() {
     playwright.current_dir(installed("tests/browser")).env("QUORUMOR_BIN", PROGRAM);
     let output = playwright.env("FORCE_COLOR", "0").output().unwrap();
     let report = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    // On one line and first, because `tests/run` repeats the start of each panic.
+    // On one line and first, because `tests/full` repeats the start of each panic.
     let first: Vec<_> =
         report.split("\n  1) ").nth(1).unwrap_or_default().split_whitespace().take(80).collect();
     assert!(output.status.success(), "{}\n{report}", first.join(" "));

@@ -78,6 +78,7 @@ async fn check_types_batches_and_scans(db: &Db) {
 }
 
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn typed_values_batches_and_scans_work_in_both_modes_and_layouts() {
     run(async {
         for builder in [Db::builder("a"), Db::builder("a").shards(4).replicas(1)] {

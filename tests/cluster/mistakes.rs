@@ -276,6 +276,7 @@ fn instances_in_one_folder_form_a_cluster() {
 }
 
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn a_new_instance_waits_for_a_stopped_one_that_has_the_data() {
     for flags in ["", "--consistency strong --voters 1", "--shards 2 --replicas 1"] {
         let home = Home::new();

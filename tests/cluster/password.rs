@@ -74,6 +74,7 @@ fn http_gives_data_only_to_the_account_that_can_read_the_password() {
 }
 
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn without_a_secret_only_peers_with_the_password_link() {
     for layout in ["", "--shards 2 --replicas 1"] {
         let home = home_with_passwords();

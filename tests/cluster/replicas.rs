@@ -157,6 +157,7 @@ fn without_eager_push_a_stop_and_the_log_wait_for_no_round() {
 /// The longer round trip makes each offer look as if it had met a queue. But the few pushes cannot have filled one.
 #[test]
 #[cfg(unix)]
+#[ignore = "slow, so tests/full runs it"]
 fn a_trickle_of_pushes_does_not_hold_up_rounds_after_the_latency_has_risen() {
     use std::time::Duration;
     let mut fleet = Fleet::start(3, &["--allow-faults", "--interval=20ms"]);

@@ -42,6 +42,7 @@ fn assert_refuses(node: &NodeProcess, code: &str, situation: &str, advice: &str)
 }
 
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn a_flag_on_one_healthy_node_asks_for_a_second_restart() {
     let mut fleet = Fleet::start(3, &[]);
     await_verdict(&fleet.nodes[0], "In sync with 2 peers, eventual mode.");
@@ -75,6 +76,7 @@ fn a_flag_on_one_healthy_node_asks_for_a_second_restart() {
 
 /// The log does not follow this difference, which comes and goes with every write.
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn without_eager_push_a_node_is_in_sync_only_after_a_round() {
     for layout in [&[][..], &["--shards=2", "--replicas=2"]] {
         let start = |interval| Fleet::start(2, &[&["--eager=off", interval], layout].concat());
@@ -91,6 +93,7 @@ fn without_eager_push_a_node_is_in_sync_only_after_a_round() {
 }
 
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn the_first_voter_to_restart_names_the_others() {
     for layout in [&[][..], &["--shards=2", "--replicas=3"]] {
         let mut fleet = Fleet::start(3, &[layout, &["--consistency=strong"]].concat());
@@ -134,6 +137,7 @@ fn a_voter_that_loses_its_quorum_refuses_with_the_verdict() {
 }
 
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn the_first_replica_of_a_shard_to_restart_names_the_others() {
     let mut fleet = Fleet::start(3, &["--shards=1", "--replicas=3", "--consistency=strong"]);
     await_highest_level(&fleet.nodes[0]);

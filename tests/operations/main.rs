@@ -1,6 +1,4 @@
 //! Running Quorumor: the command line, discovery, membership, storage, recovery, upgrades and embedding.
-//!
-//! Most of these tests wait for timers. Those in [`shards`] keep the CPU busy, so `tests/run` runs them apart.
 
 #[macro_use]
 #[path = "../common/harness.rs"]

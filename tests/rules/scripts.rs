@@ -8,6 +8,7 @@ use crate::common::{Client, NodeProcess, Reply, eventually};
 use crate::harness::Setup;
 
 everywhere!(
+    #[ignore = "slow, so tests/full runs it"]
     a_loaded_script_is_known_at_every_node,
     a_flush_reaches_every_node,
     a_script_is_metered,

@@ -279,6 +279,7 @@ fn a_cut_frame_is_dropped() {
 
 /// What passes the checksum may say something else; it neither panics nor takes memory.
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn changed_bytes_behind_a_right_checksum_are_survived() {
     takes_little_memory(|| {
         let (mut taken, mut refused) = (0, 0);
@@ -462,6 +463,7 @@ fn members_talk_and_agree() {
 
 /// Any byte of a greeting or report may be another one, behind a right checksum.
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn changed_greetings_and_reports_are_survived() {
     let mut lengths = Vec::new();
     let mut pair = Pair::with_roster(Direction::PushPull, true, true);

@@ -1,4 +1,6 @@
-# Background jobs for `tests/run` and `.ci/run`. Their output goes to $logs/NAME.log.
+# Timed jobs for `.ci/run`, `tests/full` and `tests/run`. The output of a background job goes to $logs/NAME.log.
+# shellcheck shell=bash
+: "${logs:?}"
 
 declare -A background=()
 

@@ -457,7 +457,7 @@ mod tests {
     proptest! {
         /// In its original shard a backup changes nothing, whatever was written and deleted since.
         #[test]
-        #[ignore = "needs the optimised build of tests/run"]
+        #[ignore = "needs the optimised build of tests/full"]
         fn restore_into_the_source_changes_nothing(
             before in steps(),
             after in steps(),
@@ -476,7 +476,7 @@ mod tests {
         /// In another shard a backup restores exactly the visible data. A second restore changes nothing, whatever was
         /// written and deleted since.
         #[test]
-        #[ignore = "needs the optimised build of tests/run"]
+        #[ignore = "needs the optimised build of tests/full"]
         fn restore_into_another_shard_is_complete_and_idempotent(
             before in steps(),
             after in steps(),
@@ -500,7 +500,7 @@ mod tests {
         /// A shard has part of the backup and has diverged since. The restore adds only missing cells, and removes no
         /// cell with a greater stamp.
         #[test]
-        #[ignore = "needs the optimised build of tests/run"]
+        #[ignore = "needs the optimised build of tests/full"]
         fn restore_keeps_newer_cells(
             shared in steps(),
             lost in steps(),

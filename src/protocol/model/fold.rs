@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn a_damaged_record_is_refused_or_harmless() {
         let bytes = record(1, None);
         // The record needs at least 6 bytes for each of its 1,000 origins.

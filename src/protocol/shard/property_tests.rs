@@ -365,7 +365,7 @@ proptest! {
 
     /// Despite loss, duplication, delay and restarts, no node marks a dot that it lacks, and all converge.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn vectors_match_the_data_and_nodes_converge(
         steps in steps(),
         strategy in strategies(),
@@ -417,7 +417,7 @@ fn mixing_two_exchanges_marks_missing_dots() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn without_a_broken_rule_the_same_runs_keep_the_invariants() {
     assert!(!violates_invariants(BrokenRule::None));
 }

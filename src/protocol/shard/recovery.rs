@@ -594,7 +594,7 @@ mod tests {
         /// Every incarnation has a new origin. After a crash its counter is above any that the previous one could have
         /// used. After a clean shutdown the counter just continues.
         #[test]
-        #[ignore = "needs the optimised build of tests/run"]
+        #[ignore = "needs the optimised build of tests/full"]
         fn no_dot_or_stamp_is_used_twice(steps in steps(), kept in any::<prop::sample::Index>()) {
             let (mut shard, mut records) = shard_and_journal(Durability::Interval, &steps);
             // An incarnation's first records are durable before it handles any input, so a crash cannot lose them.

@@ -320,7 +320,7 @@ mod tests {
 
         /// Every merge order leaves the same cells, and the indexes and totals match them.
         #[test]
-        #[ignore = "needs the optimised build of tests/run"]
+        #[ignore = "needs the optimised build of tests/full"]
         fn end_markers_merge_the_same_in_any_order(
             specs in proptest::collection::vec(
                 (0..3u8, 0..10u8, 0..2u8, any::<bool>(), 0..6u64, 0..4u64), 1..14),

@@ -108,7 +108,7 @@ fn a_member_that_several_origins_added_counts_once() {
 proptest! {
     /// A snapshot needs every cell that did not change while it was taken.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn an_export_includes_every_unchanged_cell(
         size in 1..200u32,
         // Each change adds or removes a range of fields between two pages: (is_add, first, count).

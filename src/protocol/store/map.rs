@@ -216,7 +216,7 @@ mod tests {
         /// Each step writes a value of some length to one of 60 keys, or removes the key if the length is 0. The long
         /// values fill several blocks of a slab, or lie around the limit for packing.
         #[test]
-        #[ignore = "needs the optimised build of tests/run"]
+        #[ignore = "needs the optimised build of tests/full"]
         fn a_key_keeps_its_id_and_value_wherever_it_moves(
             steps in proptest::collection::vec((0..60usize, prop_oneof![Just(0), 1..30usize, 440..445usize, 470..520usize]), 0..300),
         ) {

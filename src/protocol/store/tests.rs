@@ -132,7 +132,7 @@ fn live_keys(cells: &Cells) -> BTreeSet<Key> {
 proptest! {
     /// Any order and any repetition give the same cells, and the totals match them.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn merging_depends_on_neither_order_nor_repetition(
         history in histories(),
         repeats in proptest::collection::vec(any::<prop::sample::Index>(), 0..20),
@@ -187,7 +187,7 @@ proptest! {
 
     /// The displaced dots are exactly those that were stored before the merge and are not stored after it.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn a_merge_reports_the_dots_it_displaces(history in histories(), order in any::<u64>()) {
         let mut history = history;
         fastrand::Rng::with_seed(order).shuffle(&mut history);
@@ -206,7 +206,7 @@ proptest! {
 
     /// A key that exists throughout a scan is returned once, whatever is written meanwhile.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn a_scan_finds_each_key_once(
         before in histories(),
         during in histories(),
@@ -239,7 +239,7 @@ proptest! {
     /// Tombstones are collected one by one between merges. The remaining cells and the totals match the model, and
     /// slots are reused.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn collecting_tombstones_keeps_the_indexes_consistent(
         history in histories(),
         choices in proptest::collection::vec((any::<bool>(), any::<prop::sample::Index>()), 40),
@@ -299,7 +299,7 @@ proptest! {
     ///
     /// Three nodes write, and receive each other's writes in any order, or never.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn conflicts_are_detected_exactly(
         steps in proptest::collection::vec((0..3usize, any::<prop::sample::Index>()), 1..80),
         with_fields in any::<bool>(),

@@ -236,7 +236,7 @@ fn the_same_log_gives_the_same_state() {
 
 /// "The log lets a replica that is out of date recover", even if the others have truncated the entries that it lacks.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_log_brings_a_replica_back_that_was_away() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "note", "before");
@@ -257,7 +257,7 @@ fn the_log_brings_a_replica_back_that_was_away() {
 
 /// "2f+1 replicas survive f failures", with f = 2, for every ordered pair of nodes in turn.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn five_voters_survive_any_two_failures() {
     let mut cluster = Cluster::new(5, strong_with_voters::<5>);
     cluster.write(0, "note", "before");

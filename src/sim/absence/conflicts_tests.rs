@@ -235,7 +235,7 @@ fn run(seed: u64) -> (usize, usize) {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 #[allow(clippy::disallowed_macros, reason = "reports seeds")]
 fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
     // The counts of `run`, summed separately for the partitioned (even) and the unpartitioned (odd) seeds.
@@ -253,7 +253,7 @@ fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
 /// Both laptops hold a late value. The first returns, and a write through the log overwrites the value. The second
 /// laptop then returns with its stale copy.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_late_value_overwritten_through_the_log_is_no_conflict() {
     let (mut lan, laptops) = (CheckedLan::new(Conditions::default()), [SERVERS, SERVERS + 1]);
     lan.conflict_observer.keys.entry("k".to_owned()).or_default();

@@ -47,7 +47,7 @@ fn a_key_expired_offline_does_not_affect_strong_writes() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_key_expired_offline_has_no_effect_after_folds_restarts_and_a_switch_back() {
     for (conditions, mode) in
         all_conditions().zip([Mode::Eventual, Mode::Strong, Mode::Eventual].into_iter().cycle())
@@ -69,7 +69,7 @@ fn a_key_expired_offline_has_no_effect_after_folds_restarts_and_a_switch_back() 
 /// Both laptops have a key that was written offline, with a TTL of 40 s. The first returns in time, and a server
 /// extends the TTL. The second returns after its own copy has expired, which must not delete the key.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_late_key_survives_if_the_cluster_extended_its_ttl() {
     for conditions in all_conditions() {
         let mut lan = CheckedLan::new(conditions);
@@ -92,7 +92,7 @@ fn a_late_key_survives_if_the_cluster_extended_its_ttl() {
 /// The laptop's list expires offline, and so counts as deleted. Meanwhile a server creates a stream of the same name.
 /// An offline `DEL` of that key would become an orphan. The expiry must not, and must leave the stream alone.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_stream_of_the_same_name_makes_no_orphan() {
     for conditions in all_conditions() {
         let mut lan = CheckedLan::new(conditions);

@@ -111,7 +111,7 @@ fn a_write_to_a_whole_key_conflicts_with_any_concurrent_write() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_partitioned_cluster_reports_the_same_conflicts() {
     assert_reports_conflicts(Layout::new(2, 5).ok());
 }
@@ -133,7 +133,7 @@ fn the_checker_fails_if_a_loss_has_no_reported_conflict() {
 /// The office purges the expired key, so the join removes the content although the laptop has extended its TTL. The new
 /// expiry time, 900 s after the start, is beyond the end of the test.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_write_concurrent_with_a_purged_expiry_is_a_conflict() {
     let mut lan = CheckedLan::new(Conditions {
         backlog_size: Some(0),

@@ -7,7 +7,7 @@ use crate::sim::story::Story;
 
 /// The cluster's replies and keys must match a reference model of the merge rules.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn random_histories_match_the_model() {
     let (mut failed, mut total) = (Vec::new(), Coverage::default());
     for seed in 1..41 {
@@ -38,7 +38,7 @@ fn random_histories_match_the_model() {
 /// A key must keep all that a single Redis server would keep, unless a conflict or an orphan reports the loss.
 /// `keys_lossless` counts the keys without such a report.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn random_histories_lose_nothing_silently() {
     for seed in 1..13 {
         let (result, coverage) = run(Scenario::Losses, seed, None, None);
@@ -51,7 +51,7 @@ fn random_histories_lose_nothing_silently() {
 /// then restart with `--consistency strong`, and so form two separate strong clusters. They must report that when they
 /// meet again.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn random_histories_report_a_split_cluster() {
     let mut splits = 0;
     for seed in [6_001_024, 7_002_100] {

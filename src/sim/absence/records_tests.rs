@@ -164,12 +164,13 @@ fn assert_records_match_lost_writes(layout: Option<Layout>, node_with_higher_sta
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_write_has_a_conflict_record_exactly_if_a_read_misses_it() {
     assert_records_match_lost_writes(None, 0);
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn lost_writes_have_records_for_either_stamp_order_and_with_shards() {
     let [plain, sharded] = layouts();
     for (layout, node_with_higher_stamps) in [(plain, LAPTOP), (sharded, 0), (sharded, LAPTOP)] {
@@ -241,7 +242,7 @@ fn one_writer_at_a_time(seed: u64) -> (u64, BTreeMap<String, Vec<String>>) {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn one_writer_at_a_time_leaves_no_record() {
     for seed in 0..12 {
         let (_, recorded) = one_writer_at_a_time(seed);
@@ -251,9 +252,9 @@ fn one_writer_at_a_time_leaves_no_record() {
 
 #[test]
 #[ignore = "known to fail: a member that still has a delete which its peers have collected counts the key's next write"]
-fn one_writer_at_a_time_counts_no_conflict_for_minutes() {
-    let counts = (0..100).map(|seed| (seed, one_writer_at_a_time(seed).0));
-    assert_eq!(Vec::from_iter(counts.filter(|(_, count)| *count > 0)), []);
+fn known_fault_one_writer_at_a_time_can_count_a_conflict() {
+    let mut counts = (0..100).map(|seed| (seed, one_writer_at_a_time(seed).0));
+    assert_eq!(counts.find(|(_, count)| *count > 0), None);
 }
 
 /// The laptop writes `note` and restarts, so that a fold drops the origin of that write. While it is away, a server

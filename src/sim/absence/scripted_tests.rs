@@ -126,7 +126,7 @@ impl CheckedLan {
 /// interrupted at different stages. After each visit it restarts and increments `k39`, whose value it must never have
 /// lost.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn an_interrupted_return_leaves_the_store_complete() {
     for conditions in unpartitioned_conditions() {
         let mut lan = CheckedLan::new(conditions);
@@ -149,7 +149,7 @@ fn an_interrupted_return_leaves_the_store_complete() {
 /// Both laptops hold the same offline writes. The first returns, and the office deletes those keys. The second returns
 /// much later with its copies.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_second_laptop_does_not_resurrect_deleted_offline_writes() {
     for conditions in all_conditions() {
         let mut lan = CheckedLan::new(conditions);
@@ -169,7 +169,7 @@ fn a_second_laptop_does_not_resurrect_deleted_offline_writes() {
 /// The laptop writes two keys. The office then overwrites one and deletes the other, with higher stamps. The laptop's
 /// writes must not win merely because they arrive last.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn an_offline_write_keeps_its_stamp() {
     for conditions in all_conditions() {
         let mut lan = CheckedLan::new(conditions);
@@ -193,7 +193,7 @@ fn an_offline_write_keeps_its_stamp() {
 /// Offline, the laptop deletes and restarts the counter `n`, adds a field to `hash`, and removes the TTL of `kept`.
 /// Meanwhile the office folds, and `hash` and `kept` expire there.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
     for conditions in all_conditions() {
         let mut lan = CheckedLan::new(conditions);
@@ -219,7 +219,7 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
 /// The office deletes a counter of 100, to which the laptop adds 5. The result may be 5 or nothing, but never 105. The
 /// counter `new` exists only at the laptop, and must arrive whole.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn an_increment_never_brings_back_a_deleted_count() {
     for (conditions, restarts) in all_conditions().flat_map(|it| [(it, false), (it, true)]) {
         let mut lan = CheckedLan::new(conditions);
@@ -248,7 +248,7 @@ fn an_increment_never_brings_back_a_deleted_count() {
 /// The laptop adds set members offline, and misses a delete, which forces a join if the backlog is 0. After its return,
 /// one `SREM` through the log must remove such a member.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn strong_mode_removes_a_set_member_that_a_laptop_added() {
     for conditions in all_conditions() {
         let mut lan = CheckedLan::new(conditions);
@@ -265,7 +265,7 @@ fn strong_mode_removes_a_set_member_that_a_laptop_added() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn offline_increments_of_twelve_laptops_add_up() {
     let mut lan = CheckedLan::new(Conditions { laptop_count: 12, ..short_timers() });
     (0..15).for_each(|node| lan.run_all(node, &["INCRBY n 1"]));
@@ -283,7 +283,7 @@ fn offline_increments_of_twelve_laptops_add_up() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn deletes_persist_when_both_sides_retire_each_other() {
     for (conditions, deleter) in unpartitioned_conditions().flat_map(|it| [(it, 0), (it, LAPTOP)]) {
         let mut lan = CheckedLan::new(conditions);
@@ -304,7 +304,7 @@ fn deletes_persist_when_both_sides_retire_each_other() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn writes_that_missed_a_switch_are_merged_automatically() {
     for (conditions, stays_strong) in all_conditions().flat_map(|it| [(it, false), (it, true)]) {
         let mut lan = CheckedLan::new(conditions);
@@ -357,7 +357,7 @@ fn writes_that_missed_a_switch_are_merged_automatically() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn deletes_that_missed_a_switch_remove_keys_of_every_type() {
     let keys = ["hash", "set", "list", "sorted", "count"];
     for conditions in all_conditions() {
@@ -411,7 +411,7 @@ fn a_fold_does_not_uncover_a_hidden_counter() {
 /// With a backlog of 0, the laptop leaves 12 times and misses a delete each time. A read 2 s after each return must
 /// give the office's latest write.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_member_that_returns_often_catches_up_each_time() {
     let mut lan = CheckedLan::new(Conditions { backlog_size: Some(0), ..short_timers() });
     for day in 0..12 {

@@ -413,7 +413,7 @@ fn check(seeds: Range<u64>) {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn concurrent_requests_leave_what_one_redis_could() {
     check(0..300);
 }
@@ -424,7 +424,7 @@ fn faults_of(seed: u64) -> Vec<(&'static str, String)> {
 
 /// A key expires at one side, which recreates it as another type. The other side's later field is visible.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn fields_that_a_hidden_recreation_ends_are_listed() {
     assert_eq!(faults_of(16_532), []);
 }
@@ -460,7 +460,7 @@ fn assert_fails(conditions: Conditions, mut patterns: Vec<&str>) {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn each_rule_is_needed() {
     for (injected_bug, patterns) in [
         (InjectedBug::IgnoresMissedDeletes, vec!["cached list"]),
@@ -472,7 +472,7 @@ fn each_rule_is_needed() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_rules_of_level_30_fail() {
     let patterns = vec!["cached list", "presence", "limiter with resets", "session hash"];
     assert_fails(Conditions { level: LEVEL_MERGE_RULES - 1, ..Conditions::default() }, patterns);

@@ -21,13 +21,13 @@ macro_rules! in_both_layouts {
     ($($test_fn:ident),* $(,)?) => {$(
         mod $test_fn {
             #[test]
-            #[ignore = "needs the optimised build of tests/run"]
+            #[ignore = "needs the optimised build of tests/full"]
             fn unpartitioned() {
                 super::$test_fn(&|| super::cluster(None));
             }
 
             #[test]
-            #[ignore = "needs the optimised build of tests/run"]
+            #[ignore = "needs the optimised build of tests/full"]
             fn partitioned() {
                 super::$test_fn(&|| super::cluster(super::Layout::new(2, 5).ok()));
             }
@@ -58,7 +58,7 @@ in_both_layouts!(
 /// The servers switch to strong mode, while the absent laptop retires them and switches too. Without shards, the laptop
 /// begins a second strong cluster. With them it cannot, because it has no majority in the control shard.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_laptop_retires_the_servers_and_both_sides_switch() {
     for layout in [None, Layout::new(2, 5).ok()] {
         let conditions = Conditions { layout, switches_by_flag: true, ..Conditions::default() };

@@ -209,7 +209,7 @@ fn every_lost_value_has_a_record_when_keys_change_their_type() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn every_lost_value_has_a_record_with_shards_three_sides_and_small_chunks() {
     assert_every_loss_has_a_record(1..8);
 }

@@ -216,7 +216,7 @@ proptest! {
 
     /// Each algorithm on its own accepts long histories of a single copy, and the search stays within its budget.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn long_valid_histories_are_accepted(seed: u64, suits_zones: bool) {
         let random = &mut fastrand::Rng::with_seed(seed);
         let parameters = HistoryParameters {

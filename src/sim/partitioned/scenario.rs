@@ -421,7 +421,7 @@ mod tests {
 
     /// With these seeds, the retired node returns while another replaces it as a voter of the control shard.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn a_replaced_voter_becomes_ready() {
         let scenario = Scenario::named("shards-orphans").unwrap();
         for seed in [84, 224] {
@@ -431,7 +431,7 @@ mod tests {
 
     /// With the injected bug, the cells that a fold merges are not journaled. A checker must notice that.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn a_fold_that_a_restart_undoes_is_noticed() {
         let scenario = Scenario::named("shards-fold").unwrap();
         let failing_seed = (1..=40).find_map(|seed| {
@@ -445,7 +445,7 @@ mod tests {
 
     /// With the injected bug, a voter sends only some of a connection's pipelined reads through the log.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn a_lost_update_is_caught() {
         // Only about one seed in ninety shows it.
         assert_caught("shards-strong", InjectedBug::SplitsReads, "lost-update", 80);
@@ -454,7 +454,7 @@ mod tests {
     /// With the first injected bug, the log applies writes that their node has given up. With the second, a lock's TTL
     /// starts too early.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn a_write_from_an_ended_term_and_an_early_lock_expiry_are_caught() {
         assert_caught("shards-away", InjectedBug::IgnoresCutoffs, "past", 1);
         assert_caught("shards-away", InjectedBug::StartsTtlsEarly, "lease", 1);

@@ -13,7 +13,10 @@ use crate::harness::Setup;
 /// Pipelines per connection.
 const ROUNDS: usize = 120;
 
-everywhere!(one_order_explains_all_replies);
+everywhere!(
+    #[ignore = "slow, so tests/full runs it"]
+    one_order_explains_all_replies
+);
 
 fn one_order_explains_all_replies(setup: Setup) {
     let (fleet, random, clock) = (start(setup, 3), seeded(), AtomicUsize::new(0));

@@ -154,21 +154,25 @@ const PROBES: &[(&str, Tells)] = &[
 ];
 
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn replicated_with_one_thread() {
     check(false, 1);
 }
 
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn replicated_with_four_threads() {
     check(false, 4);
 }
 
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn partitioned_with_one_thread() {
     check(true, 1);
 }
 
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn partitioned_with_four_threads() {
     check(true, 4);
 }

@@ -1,6 +1,6 @@
 //! Rolling upgrades from the previous release to this build, with real processes under load.
 //!
-//! Run them with `cargo test --test operations upgrade::released -- --ignored`. They build the release from the git
+//! `tests/full upgrade` runs them. They build the release from the git
 //! history, unless `QUORUMOR_TEST_RELEASED` names its program.
 
 use std::collections::BTreeSet;

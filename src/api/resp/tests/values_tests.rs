@@ -182,6 +182,7 @@ fn writes_are_bounded() {
 
 /// `GET` reads a key atomically: during concurrent sets and deletes, it returns either the string or null.
 #[test]
+#[ignore = "slow, so tests/full runs it"]
 fn a_get_never_sees_half_of_a_write() {
     const WRITES: usize = 40_000;
     let node = start_node(Vec::new());

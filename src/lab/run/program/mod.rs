@@ -93,7 +93,7 @@ mod tests {
     use crate::lab::results::challenge::GradeOutcome;
 
     #[test]
-    #[ignore = "needs Python, so tests/run runs it"]
+    #[ignore = "needs Python, so tests/full runs it"]
     fn flooding_passes_a_short_challenge_unless_links_are_cut() {
         let example = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/gossip_node.py");
         let grade = |name: &str, load| {
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs Python, so tests/run runs it"]
+    #[ignore = "needs Python, so tests/full runs it"]
     fn a_malformed_or_misaddressed_reply_fails_a_challenge() {
         let folder = tempfile::tempdir().unwrap();
         let (file, time) = (folder.path().join("node.py"), Duration::from_secs(1));

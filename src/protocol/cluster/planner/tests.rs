@@ -74,7 +74,7 @@ proptest! {
     }
 
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn visitors_get_no_majority_until_their_newcomer_time_expires(shards in 1..40usize, replicas in 3..6usize, spare in 0..4usize) {
         let (layout, nodes) = (Layout::new(shards, replicas).unwrap(), replicas + spare);
         let mut table = formed_table(layout, nodes);

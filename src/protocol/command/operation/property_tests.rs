@@ -394,7 +394,7 @@ proptest! {
     /// After any operations, and any loss and reordering of messages, all nodes finally give the same answer to every
     /// read and have the same fingerprint.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn all_nodes_converge(steps in steps(ALL_KINDS)) {
         let mut cluster = Cluster::new();
         for step in steps {
@@ -426,7 +426,7 @@ proptest! {
 
     /// Without overwrites or deletes, no increment of a counter, member of a set or element of a list is lost.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn concurrent_additions_are_never_lost(steps in steps(SIMPLE_KINDS)) {
         let mut cluster = Cluster::new();
         let (mut sum, mut members, mut pushed) = (0, BTreeSet::new(), 0);
@@ -467,7 +467,7 @@ proptest! {
     /// (`SET` or `DEL`) that it has received. A reset supersedes every count that began at a lower stamp. So a counter
     /// must end as the value of the newest reset, plus the increments of all counts that began at a greater stamp.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn counter_keeps_every_increment_that_is_not_superseded(steps in steps(COUNTER_KINDS)) {
         let mut cluster = Cluster::new();
         // The value that each reset leaves, by its stamp and dot.
@@ -518,7 +518,7 @@ proptest! {
     /// An add that no removal had seen survives, unless the whole key was deleted with a greater stamp. The model
     /// tracks which adds each node has received.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn an_add_wins_over_a_removal_that_had_not_seen_it(steps in steps(SIMPLE_KINDS)) {
         let mut cluster = Cluster::new();
         // The member of each add by its dot, and the adds that a removal had seen.

@@ -289,7 +289,7 @@ fn whole_database_commands_in_a_batch_see_its_writes() {
 
 /// `RANDOMKEY` is uniform, even if most keys were deleted.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn random_key_is_uniform() {
     let mut node = SingleWriter::new(Mode::Eventual);
     let names: Vec<String> = (0..1_000).map(|number| number.to_string()).collect();
@@ -318,7 +318,7 @@ fn random_key_is_uniform() {
 
 /// An operation whose answer would be too large has no effect, and neither does a batch that contains it.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn operation_with_an_oversized_answer_has_no_effect() {
     let mut node = SingleWriter::new(Mode::Strong);
     // An answer is limited to 256 MiB, so 33 copies of this value are too many.
@@ -347,7 +347,7 @@ fn operation_with_an_oversized_answer_has_no_effect() {
 /// A scan's results differ between replicas, so their size never fails a batch. The rest of the batch executes, and
 /// excess scans return their cursor unchanged.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn large_scans_do_not_fail_a_batch() {
     let mut node = SingleWriter::new(Mode::Strong);
     // With names of 60,000 bytes, one page has 60 MB. The scans of a batch have their own limit of 128 MiB, which the
@@ -401,7 +401,7 @@ fn a_plain_set_has_a_short_form() {
 /// Two stores receive the same keys in different orders, and each page of one `SCAN` is read from a random one of them.
 /// A cursor from one must be valid at the other.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_scan_that_alternates_between_stores_returns_each_lasting_key_once() {
     let mut rng = fastrand::Rng::with_seed(7);
     // Each store gets `lasting + deleted` keys, of which the last `deleted` are deleted before the scan.

@@ -104,7 +104,7 @@ impl Replica {
 /// Each script sets a key and then runs away. Its row names the limit that the error must mention, and the key must not
 /// be written. Endless nesting and recursion must end with an error too.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_runaway_script_is_aborted_and_writes_nothing() {
     let mut replica = Replica::new(Mode::Strong);
     for (script, limit) in [
@@ -195,7 +195,7 @@ fn a_run_that_outgrows_the_reused_interpreter_takes_effect_once() {
 /// Each `cmsgpack.unpack` has an input small enough that `build_within_limit` lifts the memory limit while it runs. The
 /// script keeps all results, and must still be stopped at the limit.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn many_small_replies_reach_the_memory_limit() {
     let mut replica = Replica::new(Mode::Strong);
     let script = "local tables = cmsgpack.pack(cjson.decode('[' .. string.rep('[],', 2000) .. '[]]')) \
@@ -250,7 +250,7 @@ proptest! {
 
     /// In test builds a key with three cells counts as large, so these scripts exercise in-place changes of keys.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn script_matches_running_its_commands_separately(
         before in prop::collection::vec(random_command(), 0..40),
         inside in prop::collection::vec(random_command(), 1..30),

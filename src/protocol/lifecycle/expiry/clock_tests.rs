@@ -34,7 +34,7 @@ fn run_ahead(cluster: &mut Cluster, seconds: u32) {
 /// All clocks jump ahead and return. Whatever the length of the jump, and with or without a restart, new TTLs and
 /// absolute expiry times work again, replicas agree, and expired keys are purged.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn ttls_keep_running_after_clocks_return() {
     for seed in 0..12 {
         let mut rng = fastrand::Rng::with_seed(seed);

@@ -45,7 +45,7 @@ fn fill(cluster: &mut Cluster, garbage: Garbage) {
 /// While one of three members is down, the other two free deleted and expired keys and accept writes again. After the
 /// member has returned, all have the same data, including the member's own write.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_majority_frees_memory_and_the_absent_member_resyncs() {
     for mode in [Mode::Eventual, Mode::Strong] {
         for garbage in [Garbage::Deleted, Garbage::Expired] {

@@ -187,7 +187,7 @@ proptest! {
     /// A key expires repeatedly, and each time several nodes recreate it concurrently. Every addition survives, whether
     /// or not some nodes have purged the key by then.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn concurrent_additions_after_expiry_all_survive(
         kind in 0..4u8,
         // A period is (additions, seconds to wait after the expiry). An addition is (node, messages delivered after
@@ -223,7 +223,7 @@ proptest! {
     /// The same steps run twice, once with purging and once without (`KeepsExpired`). Both runs give the same answers,
     /// and the purging run ends without expired keys.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn purging_changes_no_answer(
         steps in steps(2, false),
         ahead_millis in 0..30_000u64,
@@ -246,7 +246,7 @@ proptest! {
     /// Despite message loss, crashes, resyncs and retirements, all nodes finally give the same answers, none reports
     /// damage, and no expired key remains.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
+    #[ignore = "needs the optimised build of tests/full"]
     fn nodes_converge_despite_faults(
         steps in steps(3, true),
         ahead_millis in 0..30_000u64,

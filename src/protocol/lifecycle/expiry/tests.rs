@@ -39,7 +39,7 @@ fn bulk_array(names: &[&str]) -> Answer {
 /// Expired keys leave nothing behind, and the number of writes needed to purge them does not depend on the number of
 /// keys.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn expired_keys_are_purged_without_a_write_per_key() {
     let written: Vec<u64> = [10, 1_000]
         .into_iter()
@@ -84,7 +84,7 @@ fn expired_keys_are_purged_without_a_write_per_key() {
 
 /// A single node purges too, and replaying its journal brings nothing back.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn single_node_purges_durably() {
     let mut cluster = Cluster::new(1);
     for key in 0..5_000 {
@@ -537,7 +537,7 @@ fn a_write_just_after_an_expiry_does_not_swallow_its_event() {
 /// Each key gets exactly one event, even if more keys expire at the same time than one wake-up examines
 /// (`SLICE_KEYS_MAX`), and others expire 1 ms later.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn all_keys_with_one_expiry_time_emit_events() {
     let mut cluster = Cluster::new(1);
     cluster.shards[0].as_mut().unwrap().tell_changes(true);
@@ -586,7 +586,7 @@ fn concurrent_expire_and_set_are_ordered_by_stamp() {
 /// When memory is full of expired keys, writes are refused only until those keys are purged. This also holds in strong
 /// mode, where the log's time must advance without requests.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn purging_frees_memory_for_new_writes() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut cluster = Cluster::with(3, InjectedBug::No, |config| {

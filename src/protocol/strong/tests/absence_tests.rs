@@ -58,7 +58,7 @@ fn has_split_logs(fleet: &Fleet) -> bool {
 /// The first `away_count` machines are off while the others restart with the flag for strong mode. Machine 0 has a
 /// write that no other member holds, which must merge when it returns.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_majority_with_a_changed_flag_leaves_out_absent_members() {
     for (size, away_count, was_strong) in [(3, 1, false), (3, 1, true), (6, 2, false), (6, 2, true)]
     {
@@ -104,7 +104,7 @@ fn a_member_that_restarts_promptly_is_not_left_out() {
 /// retired them. If the cluster was strong once, its voters have lost their quorum, so the two must also choose new
 /// voters.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() {
     for (was_strong, retires) in [(false, false), (true, false), (true, true)] {
         let mut fleet = eventual_fleet(5, was_strong);
@@ -150,7 +150,7 @@ fn retired_voters_are_replaced_in_eventual_mode_and_return_with_their_writes() {
 
 /// Several members replace the lost voters at once. One log results.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn concurrent_replacements_of_the_voters_agree() {
     let mut fleet = eventual_fleet(7, ONCE_STRONG);
     let lost: Vec<_> = (0..7).filter(|it| fleet.shard(*it).has_vote()).take(4).collect();
@@ -172,7 +172,7 @@ fn concurrent_replacements_of_the_voters_agree() {
 /// During a partition, machines 2 to 4 begin strong mode with the old voters, while machines 0 and 1 retire them and
 /// choose new voters. The old voters' log wins, unless the new voters have begun strong mode too.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn two_sides_stay_apart_only_if_both_began_strong_mode() {
     for both_switch in [false, true] {
         let mut fleet = eventual_fleet(5, ONCE_STRONG);
@@ -196,7 +196,7 @@ fn two_sides_stay_apart_only_if_both_began_strong_mode() {
 /// Two of five voters stay away for longer than `SHRINK_AFTER`. The set shrinks to three, which tolerates one more
 /// failure, and grows again when they return.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn voters_shrink_to_three_when_visitors_leave() {
     for shuts_down_cleanly in [true, false] {
         let mut fleet = Fleet::new(5, Some(Strong));
@@ -294,7 +294,7 @@ fn remaining_members_toggle_the_mode_by_flag() {
 /// Four visitors shut down, and start again where they cannot reach the three servers. They are the larger side, but
 /// the servers no longer count them and may act without them. So the visitors must not act for the cluster too.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
     let mut fleet = eventual_fleet(7, NEVER_STRONG);
     (3..7).for_each(|it| fleet.shut_down(it));
@@ -312,7 +312,7 @@ fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
 
 /// After a shutdown and a start in any order, all members count towards majorities again.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_cluster_that_was_shut_down_starts_in_any_order() {
     for seed in 0..8 {
         let mut rng = fastrand::Rng::with_seed(seed);
@@ -342,7 +342,7 @@ fn a_cluster_that_was_shut_down_starts_in_any_order() {
 /// Members stop and start at random points of switches that leave them out, and that several members request at once.
 /// The first member always runs, so the cluster has one history and must settle without an operator.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn switches_among_changing_members_lose_no_strong_write() {
     (0..12).for_each(switch_among_changing_members);
 }

@@ -43,7 +43,7 @@ fn grow_backlog(fleet: &mut Fleet, prefix: &str, bytes: usize) {
 /// Machine 3 misses deletes that fill the whole backlog, and machine 4 only the last quarter of them. Dropping the
 /// backlog for machine 3 frees enough, so only that machine must resync.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_longest_absent_member_loses_its_backlog_first() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut fleet = fleet_with_two_retired(mode, |fleet| {
@@ -66,7 +66,7 @@ fn the_longest_absent_member_loses_its_backlog_first() {
 
 /// Two retired members never return. Memory grows by less than twice the backlog's size, and both backlogs are dropped.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn memory_stays_bounded_with_members_gone_for_good() {
     // Each load fills the backlog in another way: with tombstones, expired keys or finished origins.
     let loads: [fn(&mut Fleet, usize); 3] = [

@@ -159,7 +159,7 @@ fn a_query_for_copies_releases_delayed_decisions() {
 /// Acknowledged writes survive a primary that crashes before it has sent its last decisions. The backups must recover
 /// those decisions both when a client's read needs them and, with `is_idle`, when no request arrives.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn writes_survive_a_primary_that_dies_with_delayed_decisions() {
     for (extra_writes, is_idle) in
         (0..8).flat_map(|extra_writes| [(extra_writes, false), (extra_writes, true)])
@@ -179,7 +179,7 @@ fn writes_survive_a_primary_that_dies_with_delayed_decisions() {
 
 /// Either backup takes over from a dead primary without a retransmission, however far behind the skipped backup is.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_skipped_backup_does_not_delay_a_takeover() {
     for (extra_writes, at_skipped) in
         (0..24).flat_map(|extra_writes| [(extra_writes, false), (extra_writes, true)])

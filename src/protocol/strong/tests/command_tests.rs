@@ -77,7 +77,7 @@ fn calls_that_share_an_entry_share_their_script() {
 /// The two large writes fill the log slot, so the second call of the script moves to a later slot. It must still find
 /// the script's code there, although only the first call carried it.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_call_that_waits_for_another_slot_keeps_its_script() {
     let mut cluster = Cluster::new(1, |config| (config.starts_strong, config.voters) = (true, 1));
     cluster.write(0, "a", "1");

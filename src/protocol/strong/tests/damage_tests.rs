@@ -18,7 +18,7 @@ fn local_value(cluster: &Cluster, node: usize) -> Option<String> {
 /// One of three voters is corrupt. Another needs a state transfer, which could come from the corrupt one, and a
 /// non-voter compares fingerprints with all of them.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn one_damaged_voter_is_outvoted() {
     for position in 0..3 {
         let mut cluster = Cluster::new(4, strong_with_voters::<3>);

@@ -59,7 +59,7 @@ fn follow_advice(
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_advice_on_a_changed_flag_ends_the_wait() {
     let mut steps_followed = 0;
     for seed in 0..48 {

@@ -116,7 +116,7 @@ enum CrashTarget {
 /// The primary crashes at each step of the switch, as its driver or not. The other voters, or the restarted primary,
 /// complete the switch if they can and abort it otherwise. No write is lost.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_switch_survives_a_crash_of_the_primary_at_every_step() {
     type Step = fn(&StrongMessage) -> bool;
     // Each step is a name, a count and a predicate. It is reached once that many messages have matched the predicate.
@@ -296,7 +296,7 @@ fn a_switch_is_aborted_if_a_majority_fails_in_the_drain() {
 /// The log is truncated past the entry that opened the epoch. A voter that missed the entry still reaches that epoch,
 /// and so do voters that restart from their disks.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_epoch_survives_truncation_of_its_opening_entry() {
     let mut cluster = three_members();
     cluster.write(2, "k", "old");
@@ -495,7 +495,7 @@ fn tombstones_are_collected_across_the_fence() {
 /// primary if needed. Clients of the stuck node are still served. With two of three disks stuck, no write is
 /// acknowledged, and earlier acknowledged writes survive the restarts.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_log_survives_a_live_voter_with_a_stuck_disk() {
     for stuck in 0..3 {
         let mut cluster = Cluster::new(3, strong_with_voters::<3>);

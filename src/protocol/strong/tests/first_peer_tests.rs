@@ -178,7 +178,7 @@ fn strong_cluster(nodes: usize, referral: Option<Referral>, flag: Option<Mode>) 
 
 /// The voter gets all keys and votes again. It waits for the other members however long they are away.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_voter_that_has_lost_its_older_records_becomes_whole() {
     for (referral, flag) in [(None, None), (Some(Referral::Peer), Some(Mode::Strong))] {
         for (node, lost_tenths) in (0..3).flat_map(|node| [2, 5, 9].map(|it| (node, it))) {

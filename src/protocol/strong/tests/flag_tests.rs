@@ -8,7 +8,7 @@ use super::*;
 
 /// The flag toggles the mode any number of times, in clusters of any size.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_changed_flag_toggles_the_mode() {
     for (size, together) in [(2, true), (2, false), (3, true), (3, false), (5, false)] {
         let mut fleet = Fleet::new(size, None);

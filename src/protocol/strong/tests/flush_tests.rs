@@ -62,7 +62,7 @@ fn random_command(rng: &mut fastrand::Rng) -> String {
 /// Two clusters run the same random commands and restarts, one with synchronous flushes and one with asynchronous ones.
 /// All replies must be equal, even during a sweep.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn an_async_flush_is_indistinguishable_from_a_sync_flush() {
     for seed in 0..12 {
         let (mut rng, mut steps_during_sweep) = (fastrand::Rng::with_seed(seed), 0);
@@ -113,7 +113,7 @@ fn an_async_flush_writes_one_cell_and_hides_its_keys_from_a_data_backup() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn no_key_comes_back_whatever_interrupts_the_sweep() {
     let interruptions: [fn(&mut Cluster); 7] = [
         // The primary crashes.

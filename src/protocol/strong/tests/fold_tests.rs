@@ -117,7 +117,7 @@ impl Fleet {
 /// After 20 restarts and a fold, the version vector and the written keys are as small as without the restarts. The data
 /// stays correct through further restarts, new members and a mode switch.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn restarts_leave_no_trace_in_either_mode() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut fleet = Fleet::new(3, Some(mode));
@@ -164,7 +164,7 @@ fn nothing_is_folded_while_a_member_is_down() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
     let (mut fleet, mut rng) = (Fleet::new(3, None), fastrand::Rng::with_seed(1));
     for _ in 0..200 {
@@ -218,7 +218,7 @@ fn reintroduce_old_state(injected_bug: InjectedBug) -> (i64, bool, Fleet) {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn old_state_neither_doubles_a_count_nor_revives_a_deleted_key() {
     let (count, is_revived, mut fleet) = reintroduce_old_state(InjectedBug::No);
     assert_eq!((count, is_revived), (17, false));
@@ -251,7 +251,7 @@ fn a_recently_retired_member_keeps_what_it_wrote_offline() {
 /// `isolated` is the machine that forms one side by itself. The keys `set` and `deleted` are counters, which it
 /// overwrites and deletes during the partition.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn writes_on_both_sides_of_a_split_apply_exactly_once() {
     let splits = [(2, 0), (2, 1), (3, 0), (3, 2)].into_iter();
     for ((size, isolated), strong_from) in
@@ -521,7 +521,7 @@ fn inject_faults_during_folds(seed: u64) {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn faults_during_folds_change_no_count_and_no_member() {
     for seed in 1..41 {
         println!("seed {seed}");

@@ -7,7 +7,7 @@ use crate::protocol::wire::record::Append;
 
 /// Lost records are not mistaken for deletes: their keys are present again on all nodes, and deleted keys stay deleted.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_hole_deletes_nothing() {
     let build_cluster = || {
         let mut cluster = Cluster::new(3, default_config);

@@ -61,7 +61,7 @@ fn only_the_returning_members_clients_wait_and_for_five_seconds_at_most() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn many_late_writes_merge_in_order_and_survive_an_interruption() {
     let mut cluster = cluster_with_laptop();
     go_offline(&mut cluster);

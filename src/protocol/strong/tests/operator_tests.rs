@@ -245,7 +245,7 @@ impl Fleet {
 
 /// Replacing the third node again and again leaves three voters and nothing that blocks collection.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn replaced_nodes_neither_vote_nor_block_collection() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut fleet = Fleet::new(3, None);
@@ -308,7 +308,7 @@ fn a_new_node_that_loses_its_only_peer_is_not_ready() {
 
 /// Random operator actions lose no write and never leave the cluster stuck.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn random_operator_actions_lose_nothing() {
     (0..16).for_each(run_random_actions);
 }

@@ -35,7 +35,7 @@ impl Cluster {
 /// Node 0 recovers alone, and then writes one key and deletes another. The old members return, and no data passes in
 /// either direction. Once they are wiped, they join the new generation.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
     for (mode, retires) in MODES.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
         let mut cluster = Cluster::new(3, strong_with_voters::<3>);
@@ -106,7 +106,7 @@ fn two_survivors_of_five() -> Cluster {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn survivors_merge_their_data_despite_a_restart_at_any_point() {
     for mode in MODES {
         for (millis, restarted_node) in
@@ -151,7 +151,7 @@ fn a_recovery_outlives_the_loss_of_either_survivor() {
 
 /// Two of three members crash at each millisecond of a switch to strong mode, and the third recovers alone.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_survivor_recovers_from_every_step_of_a_switch() {
     let mut fenced_cases = 0;
     for (millis, is_first_switch) in (0..30).flat_map(|it| [(it, true), (it, false)]) {
@@ -209,7 +209,7 @@ fn a_superseded_majority_stops_and_a_new_node_does_not_bridge_generations() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_recovery_is_possible_if_most_voters_are_up_without_their_records() {
     for (wipes, coordinator) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         let mut cluster = Cluster::new(3, strong_with_voters::<3>);
@@ -240,7 +240,7 @@ fn a_survivor_with_a_damaged_journal_keeps_what_it_could_read() {
 
 /// Repeated recoveries with random survivors, while messages are lost, duplicated and replayed late.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn repeated_recoveries_keep_what_any_survivor_held() {
     for seed in 0..8 {
         let mut rng = fastrand::Rng::with_seed(seed);

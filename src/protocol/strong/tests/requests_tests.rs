@@ -17,7 +17,7 @@ use crate::protocol::strong::requests::{Requester, WAITING_MAX};
 /// One slot may write more than fits into one atomic append to the journal (see `Cluster::disks`), and a restarted
 /// voter still recovers all of it. Writes that exceed the slot's byte limit move to a later slot.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_large_slot_survives_a_restart() {
     let mut cluster = Cluster::new(1, strong_with_voters::<1>);
     cluster.write(0, "a", "1");
@@ -306,7 +306,7 @@ fn applied_pushes(cluster: &mut Cluster, node: usize) -> Vec<usize> {
 
 /// If one of three voters has a clock that is years ahead or behind, keys expire neither early nor late at any member.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn one_wrong_clock_does_not_affect_expiry() {
     let year_millis = 365 * 86_400_000;
     for clock_offsets in
@@ -346,7 +346,7 @@ fn one_wrong_clock_does_not_affect_expiry() {
 /// When the queue of waiting requests is full, refusing a further one is cheap, because the queue is recounted only
 /// once per poll interval. All waiting requests run when the switch ends.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn refusing_very_many_requests_is_cheap() {
     let mut cluster = Cluster::new(3, default_config);
     cluster.on_drained(TestDelivery::Held);

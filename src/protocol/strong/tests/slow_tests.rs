@@ -37,7 +37,7 @@ fn find_primary(cluster: &Cluster) -> usize {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn requests_take_a_few_round_trips_after_the_links_slow_down() {
     for nodes in [3, 5] {
         let mut cluster = Cluster::new(nodes, strong_with_voters::<3>);
@@ -58,7 +58,7 @@ fn requests_take_a_few_round_trips_after_the_links_slow_down() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_mode_switches_both_ways_on_slow_links() {
     for nodes in [3, 5] {
         let mut cluster = Cluster::new(nodes, |config| config.voters = 3);
@@ -157,7 +157,7 @@ fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
 /// The primary is killed, but its links stay up, as they do for seconds after a real kill. Only the first write waits
 /// for the takeover.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_silent_primary_is_replaced_after_one_slow_write() {
     for (nodes, latency) in [(3, LAN_LATENCY), (3, 100 * LAN_LATENCY), (5, 100 * LAN_LATENCY)] {
         for writer in 1..nodes {
@@ -192,7 +192,7 @@ fn a_silent_primary_is_replaced_after_one_slow_write() {
 /// Voter 2 misses 2 MB of data whose log entries are then truncated. Gossip and the state transfer together must send
 /// it little more than that, however slow the link is.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_voter_that_catches_up_fetches_the_data_once() {
     const BYTES: usize = 2_000_000;
     for (latency, nanos_per_byte) in

@@ -8,7 +8,7 @@ const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2,
 /// One member that starts in strong mode switches the whole cluster, whatever its id and the start order. Writes that
 /// the others have acknowledged meanwhile survive.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn one_member_started_strong_switches_the_cluster() {
     let flagged: [&[usize]; 6] = [&[0], &[1], &[2], &[1, 2], &[0, 2], &[0, 1]];
     for (flagged_nodes, order) in flagged.into_iter().flat_map(|it| ORDERS.map(|order| (it, order)))

@@ -103,7 +103,7 @@ fn concurrent_requests_cause_one_switch() {
 /// A majority of the voters fails during a switch. Once they are back, the switch aborts or completes, and no write is
 /// lost.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_majority_that_fails_in_a_switch_loses_nothing() {
     for delay_millis in [2, 5, 8, 12, 20, 40] {
         let mut cluster = Cluster::new(3, default_config);
@@ -370,7 +370,7 @@ const DELAYS_MILLISECONDS: [u64; 9] = [0, 1, 2, 4, 6, 8, 12, 20, 40];
 /// A voter or non-voter leaves during a switch, and stops as soon as the others no longer need it. The switch completes
 /// or aborts, and the leaver's acknowledged writes survive.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_member_that_leaves_during_a_switch_loses_no_write() {
     for (delay_millis, leaver) in DELAYS_MILLISECONDS
         .into_iter()
@@ -396,7 +396,7 @@ fn a_member_that_leaves_during_a_switch_loses_no_write() {
 /// A member that crashes during a switch and is retired blocks neither this switch nor the next. It returns in a new
 /// incarnation.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_member_that_is_retired_during_a_switch_blocks_nothing() {
     for (delay_millis, dead) in DELAYS_MILLISECONDS
         .into_iter()
@@ -459,7 +459,7 @@ fn a_dead_member_aborts_a_switch_early() {
 /// A non-voter changes the number of voters of a running cluster, in either mode. The voter set grows and shrinks, down
 /// to one voter, and writes keep succeeding.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_voter_count_can_change_at_runtime() {
     let mut cluster = Cluster::new(5, |config| config.voters = 1);
     assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });

@@ -132,7 +132,7 @@ fn the_only_voter_keeps_its_writes_through_a_resync() {
 
 /// Recovery completes even if the initiator crashes and restarts at any point of it.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn recovery_survives_a_crash_of_the_initiator() {
     for mode in [Mode::Strong, Mode::Eventual] {
         for delay_step in 0..40 {

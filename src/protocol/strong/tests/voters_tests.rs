@@ -153,7 +153,7 @@ fn a_removed_voter_is_needed_until_a_majority_has_applied_its_slots() {
 /// A machine that has lost its data directory returns as a new member. That member replaces the absent voter, so that
 /// the cluster tolerates the next loss too.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn an_absent_voter_is_replaced() {
     let mut cluster = Cluster::partly_started(5, 3, strong_with_voters::<3>);
     cluster.write(0, "k", "0");
@@ -174,7 +174,7 @@ fn an_absent_voter_is_replaced() {
 /// node 3 stops, and one of the two returns. A pending proposal would be decided at that moment, and might replace the
 /// returning voter by node 3. Two of the three voters would be down again, and the writes below would hang.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn no_voter_is_replaced_without_a_quorum() {
     for returning in [1, 2] {
         let mut cluster = Cluster::partly_started(4, 3, strong_with_voters::<3>);
@@ -195,7 +195,7 @@ fn no_voter_is_replaced_without_a_quorum() {
 
 /// Two links are permanently down, so two voters each consider a different member lost. The voter set still stabilizes.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_voter_set_does_not_flap_when_links_are_down() {
     for (one, [other, third]) in [(0, [1, 2]), (1, [0, 2]), (2, [0, 1])] {
         let mut cluster = Cluster::partly_started(4, 3, strong_with_voters::<3>);
@@ -220,7 +220,7 @@ fn the_voter_set_does_not_flap_when_links_are_down() {
 
 /// Clients of all members keep writing and reading while the number of voters changes, and no request is refused.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn clients_do_not_notice_that_voters_change() {
     let mut cluster = Cluster::new(5, strong_with_voters::<3>);
     cluster.write(0, "k", "0");
@@ -310,7 +310,7 @@ fn the_voter_set_is_frozen_during_a_switch() {
 /// A voter that does not follow the log cannot truncate its records. At the size limit it stops taking part in
 /// consensus, until it follows again.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
@@ -370,7 +370,7 @@ fn the_records_of_the_log_are_exported_in_short_journal_pieces() {
 /// and so may span several journal pieces, which form one atomic *unit*. After a crash, the voter recovers either the
 /// previous records or the whole checkpoint.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_large_checkpoint_is_recovered_atomically() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
@@ -460,7 +460,7 @@ const OTHER_BACKUP: usize = 1;
 /// First the campaigner itself is replaced, after any part of its campaign. Then another backup is replaced while the
 /// campaign's first entry is delayed.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_delayed_campaign_does_not_restore_old_voters() {
     assert!(!(0..8).any(|milliseconds| restores_old_voters(milliseconds, CAMPAIGNER)));
     assert!(!restores_old_voters(0, OTHER_BACKUP));
@@ -515,7 +515,7 @@ fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
 /// A campaigner is cut off while its reconfiguration is pending, and is replaced. It returns before a handshake can
 /// tell it to give up its vote, and proposes the reconfiguration to the new voters itself.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_replaced_campaigner_that_returns_does_not_restore_itself() {
     for return_after in (0..600).step_by(40).map(Duration::from_millis) {
         let (mut cluster, backups) = five_voters_and_a_spare();

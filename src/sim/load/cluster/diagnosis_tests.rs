@@ -38,7 +38,7 @@ fn serves(cluster: &mut Cluster, node: usize) -> bool {
 /// Crashes random nodes. A survivor's diagnosis must say correctly whether it serves. If it advises starting some
 /// nodes, that must restore service.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn starting_the_nodes_that_a_diagnosis_names_restores_service() {
     let mut recoveries = 0;
     for seed in 0..48 {

@@ -30,7 +30,7 @@ fn with_jobs(mut replica: Replica, jobs: &[String]) -> Replica {
 /// A script reads a list of 30,000 colliding strings. Iterating needs only one of them in Lua at a time, and stays
 /// within the work limit. Sorting needs all at once, and exceeds it. The expected sum is that of the ids 0 to 29,999.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn colliding_jobs_can_be_read_one_by_one_but_not_kept() {
     let mut replica = with_jobs(Replica::new(Mode::Strong), &jobs(30_000));
     let read = "local sum, jobs = 0, redis.call('lrange', 'jobs', 0, -1) ";
@@ -42,7 +42,7 @@ fn colliding_jobs_can_be_read_one_by_one_but_not_kept() {
 /// Each script executes few instructions, but hides much work in them: hash collisions, comparing, converting or
 /// copying long strings, passing many values, or skipping a table's empty slots. Each must exceed the work limit.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn work_inside_one_instruction_is_charged() {
     let mut replica = Replica::new(Mode::Strong);
     // Keeps 12,001 strings with colliding hashes, each built by the expression `value`.
@@ -113,7 +113,7 @@ fn guards_change_no_result() {
 
 /// In an exact pass, a long list of colliding strings is *lazy*: an empty table whose elements are created on access.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_lazy_list_behaves_like_a_table() {
     let jobs = jobs(400);
     let mut plain = with_jobs(Replica::at_level(LEVEL_FIRST), &jobs);
@@ -185,7 +185,7 @@ proptest! {
 /// `SINTER` is charged mainly by its smallest set, and `SDIFF` by its first. If both were charged in full for the set
 /// of 20,000 members, 500 calls would exceed the work limit.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn an_intersection_is_charged_by_its_smallest_set() {
     let mut replica = Replica::new(Mode::Strong);
     replica.eval(
@@ -201,7 +201,7 @@ fn an_intersection_is_charged_by_its_smallest_set() {
 /// Lua rebuilds a table when it has no unused slot, even if removals keep its size the same. At exactly 4,096 keys that
 /// happens on every store, and at 3,000 only rarely.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn rebuilding_a_table_is_charged() {
     let churn = |size: usize, body: &str| {
         format!(
@@ -222,7 +222,7 @@ fn rebuilding_a_table_is_charged() {
 
 /// A lookup follows a whole chain of `__index` tables inside one instruction. Level 22 does not charge for that.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn a_chain_of_metatables_is_charged() {
     let lookups = |depth: usize, link: &str| {
         format!(
@@ -247,7 +247,7 @@ fn a_chain_of_metatables_is_charged() {
 
 /// From level 23 the sandbox samples tables to detect rebuilds and long chains of metatables.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
+#[ignore = "needs the optimised build of tests/full"]
 fn sampling_tables_changes_no_result() {
     for script in [
         "redis.call('setrange', 'big', 7e5, 'x') for i = 1, 100 do setmetatable({redis.call('get', 'big') .. i}, {}) end",

@@ -115,7 +115,7 @@ mod against_the_c_library {
         #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(120) })]
 
         #[test]
-        #[ignore = "needs the optimised build of tests/run"]
+        #[ignore = "needs the optimised build of tests/full"]
         fn number_formatting_matches_c(
             shape in r"[-+ #0]{0,3}([1-9][0-9]?)?(\.[0-9]{0,2})?[cdiouxXeEfgGsq]",
             number in lua_number(),
@@ -124,7 +124,7 @@ mod against_the_c_library {
         }
 
         #[test]
-        #[ignore = "needs the optimised build of tests/run"]
+        #[ignore = "needs the optimised build of tests/full"]
         fn string_functions_match_c(
             text in r"([ a-cZ%09.+xs-]|\\0|\\n|0x|ffffffff){0,6}",
             one in lua_number(),
@@ -150,7 +150,7 @@ mod against_the_c_library {
         }
 
         #[test]
-        #[ignore = "needs the optimised build of tests/run"]
+        #[ignore = "needs the optimised build of tests/full"]
         fn operators_keep_their_precedence(
             expression in r"((- |- - |not )?(a|b|2|3|'5'|#t|t|t\[1\]|\.\.\.|\(a % 4\)) (\+|-|\*|/|%|%|\^|\.\.|and|<) ){1,5}[a2]",
         ) {
