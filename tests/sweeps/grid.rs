@@ -30,8 +30,6 @@ const KNOWN_MISSES: &[&str] = &[
     // used stripes on such links.
     "wan 5 nodes 1000000 B eventual",
     "wan 5 nodes 1000000 B strong",
-    // Stripes gain 10 % here, and a sender keeps them from 15 % on. 0.9.0 never dropped them in this simulation.
-    "office 9 nodes 200000 B eventual",
 ];
 
 struct Network {
