@@ -87,7 +87,7 @@ fn late_writes_of_a_retired_replica_raise_no_alarm() {
 #[ignore = "a known fault"]
 fn known_fault_the_checker_rejects_a_write_that_survives_a_forgotten_delete() {
     let scenario = partitioned::Scenario::named("shards-orphans").unwrap();
-    assert_eq!(scenario.run(910_002, None, None).violation, None);
+    assert_eq!(scenario.run(910_482, None, None).violation, None);
 }
 
 /// Messages that waited during the pause bring the log's time to within the allowed skew.
