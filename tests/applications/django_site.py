@@ -5,9 +5,9 @@ from django.conf import settings
 from support import CONSUMER, HASH_TAG, PRODUCER
 
 
-def configure(**more):
+def configure(backend="django.core.cache.backends.redis.RedisCache", **more):
     cache = {
-        "BACKEND": "django.core.cache.backends.redis.RedisCache",
+        "BACKEND": backend,
         "KEY_PREFIX": HASH_TAG or "",
     }
     settings.configure(

@@ -23,7 +23,7 @@ const TWO_HOLDERS: Outcome = Anomaly("two holders");
 
 /// Each application, its script, and its outcome in strong mode, partitioned in strong mode, in eventual mode, and
 /// in eventual mode with `--conditional-writes local`.
-const APPLICATIONS: [(&str, &str, [Outcome; 4]); 10] = [
+const APPLICATIONS: [(&str, &str, [Outcome; 4]); 11] = [
     ("Celery", "celery_tasks.py", [Works, NeedsTag, NeedsStrong, Anomaly("tasks run twice")]),
     ("RQ", "rq_jobs.py", [Works, NeedsTag, NeedsStrong, NeedsStrong]),
     ("BullMQ", "bullmq.js", [Works, NeedsTag, NeedsStrong, NeedsStrong]),
@@ -33,6 +33,7 @@ const APPLICATIONS: [(&str, &str, [Outcome; 4]); 10] = [
         "django_sessions.py",
         [Works, Works, NeedsStrong, Anomaly("stale sessions")],
     ),
+    ("django-redis", "django_counter.py", [Works, Works, STALE_READS, STALE_READS]),
     ("Flask-Limiter", "flask_limits.py", [Works, Works, OVER_LIMIT, OVER_LIMIT]),
     ("rate-limiter-flexible", "rate_limiter.js", [Works, Works, NeedsStrong, OVER_LIMIT]),
     ("redis-py `Lock`", "redis_py_lock.py", [Works, Works, NeedsStrong, TWO_HOLDERS]),

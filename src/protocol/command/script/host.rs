@@ -7,11 +7,16 @@
 //! In eventual mode, a script that reads a value and then writes is a conditional write: two nodes could read different
 //! values, and both decide to write. It is refused like `SET NX`. A refusal aborts the script, so that `pcall` cannot
 //! keep the writes before it. The log never runs a script in eventual mode, so this rule has no wire level.
+//!
+//! A script may add to a key that it has found to exist, because all nodes that decide so keep each other's additions.
+//! Finding a key missing is how locks are taken, and counts as a read.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use mlua::{Error, Lua, MultiValue, Table, Value};
+use twox_hash::XxHash3_128;
 
 use super::budget::{Abort, BYTES_PER_UNIT, Budget, CodedError, MEMORY_BYTES_MAX, library_error};
 use super::portable::StringArgument;
@@ -24,6 +29,7 @@ use crate::protocol::command::parse::{
     Arguments, Call, CommandError, CommandRequest, Flags, Refusal, Span, Verb,
 };
 use crate::protocol::command::task::Step;
+use crate::protocol::model::database::Database;
 use crate::protocol::model::slot::slot_of;
 use crate::protocol::store::Kind;
 
@@ -105,6 +111,10 @@ const VALUELESS_READS: [&str; 8] =
 /// The write commands that eventual mode allows, and that return a value which they have not written.
 const WRITES_THAT_READ: [&str; 2] = ["getex", "sort"];
 
+/// The write commands that eventual mode allows on a key that `EXISTS` or `TYPE` has found.
+const WRITES_TO_FOUND_KEYS: [&str; 9] =
+    ["decr", "decrby", "expire", "expireat", "incr", "incrby", "pexpire", "pexpireat", "sadd"];
+
 /// Executes the Redis commands that one run of a script calls.
 pub(super) struct Host<'h, 'd> {
     cx: &'h mut Execution<'d>,
@@ -114,6 +124,10 @@ pub(super) struct Host<'h, 'd> {
     has_written: bool,
     /// In eventual mode, the name of the first command with which the script has read a key's value.
     first_read: Option<&'static str>,
+    /// In eventual mode, the name of the first command that has found keys to exist.
+    first_lookup: Option<&'static str>,
+    /// The hashes of those keys.
+    found_keys: BTreeSet<(Database, u128)>,
     /// The memory that the run's published messages take outside the interpreter.
     published_bytes: usize,
     /// The buffers for a command's arguments, which are reused: their bytes, and the range of each.
@@ -154,6 +168,8 @@ impl<'h, 'd> Host<'h, 'd> {
             budget,
             has_written: false,
             first_read: None,
+            first_lookup: None,
+            found_keys: BTreeSet::new(),
             published_bytes: 0,
             argument_buffers: (Vec::with_capacity(512), Vec::with_capacity(16)),
         }
@@ -338,14 +354,30 @@ impl<'h, 'd> Host<'h, 'd> {
         let (name, is_write) = (call.command.name, call.command.flags.has(Flags::WRITE));
         let quoted = |name: &str| format!("'{}'", name.to_ascii_uppercase().replace('|', " "));
         let decides_locally = self.cx.context.decides_locally;
+        let database = self.cx.context.database;
+        let keys = || call.keys().into_iter().flatten();
+        let identify = |key: &[u8]| (database, XxHash3_128::oneshot(key));
+        let adds_to_found_key = || {
+            WRITES_TO_FOUND_KEYS.contains(&name)
+                && keys().all(|key| self.found_keys.contains(&identify(key)))
+        };
         let write_after_read = || {
-            let read = self.first_read.filter(|_| is_write && !decides_locally)?;
+            let read = self.first_read.or(self.first_lookup.filter(|_| !adds_to_found_key()));
+            let read = read.filter(|_| is_write && !decides_locally)?;
             let command = format!("{} after {} in a script", quoted(name), quoted(read));
             Some(Why::Condition.refusal(&command))
         };
-        let refusal = step.refusal_text(decides_locally, || quoted(name) + " in a script");
+        let refusal = step
+            .refusal_text(decides_locally, || format!("'{}' in a script", call.name_with_option()));
         if let Some(text) = refusal.or_else(write_after_read) {
             return Err(self.budget.refuse(text));
+        }
+        if matches!(name, "exists" | "type")
+            && keys().all(|key| self.cx.read(key, |view| view.kind().is_some()))
+        {
+            self.first_lookup.get_or_insert(name);
+            self.found_keys.extend(keys().map(identify));
+            return Ok(());
         }
         let reads_value = if is_write {
             WRITES_THAT_READ.contains(&name)

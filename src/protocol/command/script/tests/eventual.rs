@@ -39,6 +39,41 @@ fn a_write_after_a_read_is_refused() {
     assert_eq!(replica.cells_written, 0);
 }
 
+/// The first script is that of django-redis' `incr`.
+#[test]
+fn a_script_may_add_to_a_key_that_it_has_found() {
+    let mut replica = refusing(Mode::Eventual);
+    replica.eval("redis.call('set', 'n', 1) redis.call('set', 'm', 1) redis.call('sadd', 's', 1)");
+    for (script, result) in [
+        ("if redis.call('exists', 'n') == 1 then return redis.call('incrby', 'n', 2) end", 3),
+        (
+            "redis.call('exists', 'm', 'n') redis.call('decr', 'm') return redis.call('decr', 'n')",
+            2,
+        ),
+        (
+            "redis.call('type', 's') redis.call('sadd', 's', 2) return redis.call('expire', 's', 9)",
+            1,
+        ),
+    ] {
+        assert_eq!(replica.eval(script), Answer::Integer(result), "{script}");
+    }
+    let cells_before = replica.cells_written;
+    for script in [
+        "redis.call('exists', 'n') redis.call('set', 'n', 5)",
+        "redis.call('exists', 'n') redis.call('del', 'n')",
+        "redis.call('exists', 'n') redis.call('incr', 'm')",
+        "redis.call('exists', 'n') redis.call('select', 1) redis.call('incr', 'n')",
+        "redis.call('exists', 'n', 'none') redis.call('incr', 'n')",
+        "redis.call('exists', 'n') redis.call('type', 'none') redis.call('incr', 'n')",
+        "redis.call('exists', 'n') redis.call('get', 'n') redis.call('incr', 'n')",
+        // Redisson's lock, as it would be with a counter in place of its hash.
+        "if redis.call('exists', 'l') == 0 then redis.call('incr', 'l') redis.call('pexpire', 'l', 9) end",
+    ] {
+        replica.assert_fails(script, "NEEDSSTRONG '");
+    }
+    assert_eq!(replica.cells_written, cells_before);
+}
+
 #[test]
 fn no_script_can_catch_a_refusal_or_keep_its_writes() {
     for (before, command, decides_locally) in [
