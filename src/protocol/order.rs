@@ -12,7 +12,7 @@ use super::command::parse::{Command, Flags, Verb};
 use super::command::task::{Step, Task};
 use super::model::cell::{KEY_BYTES_MAX, RESERVED_PREFIX, VALUE_BYTES_MAX};
 use super::model::database::Database;
-use super::model::replica_state::ServiceState;
+use super::model::replica_state::{ReplicaState, ServiceState};
 
 /// What a task does, as far as its path and its order depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,6 +38,8 @@ pub(crate) enum Access {
 pub(crate) enum ExecutionSite {
     /// A replica on this node that executes tasks on its own copy, as in eventual mode.
     Local,
+    /// Like `Local`, but the node's clock is outvoted. Only the replica can then tell whether a read depends on it.
+    Outvoted,
     /// A replica on this node that cannot execute tasks on its own: it is in strong mode, or it makes requests wait, as
     /// during a mode switch.
     Queueing,
@@ -66,9 +68,12 @@ pub(crate) fn path(access: Access, accepts_stale: bool, site: ExecutionSite) -> 
     match (site, access) {
         (ExecutionSite::Remote, _) => Path::Route,
         (_, Access::Park) => Path::Queue,
-        (ExecutionSite::Local, Access::NamedKeysRead | Access::Watch) => Path::Read,
-        (ExecutionSite::Local, Access::Set) => Path::Set,
-        (ExecutionSite::Local, _) => Path::Execute,
+        (ExecutionSite::Outvoted, Access::NamedKeysRead) => Path::Execute,
+        (ExecutionSite::Local | ExecutionSite::Outvoted, _) => match access {
+            Access::NamedKeysRead | Access::Watch => Path::Read,
+            Access::Set => Path::Set,
+            _ => Path::Execute,
+        },
         (ExecutionSite::Queueing, Access::NamedKeysRead | Access::OtherRead) if accepts_stale => {
             Path::Read
         }
@@ -138,10 +143,14 @@ impl Access {
     }
 }
 
-impl From<ServiceState> for ExecutionSite {
+impl From<ReplicaState> for ExecutionSite {
     #[inline]
-    fn from(service: ServiceState) -> Self {
-        if service == ServiceState::Local { Self::Local } else { Self::Queueing }
+    fn from(state: ReplicaState) -> Self {
+        match state.service {
+            ServiceState::Local if state.is_clock_outvoted => Self::Outvoted,
+            ServiceState::Local => Self::Local,
+            _ => Self::Queueing,
+        }
     }
 }
 

@@ -10,7 +10,7 @@
 
 mod skew_tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::happening::Happening;
@@ -49,6 +49,8 @@ struct TimingCluster {
     sent_at: Vec<Time>,
     /// Each reply with its latency.
     replies: BTreeMap<Token, (ClientReply, Duration)>,
+    /// The values of the losers that any node has recorded.
+    lost_values: BTreeSet<Vec<u8>>,
 }
 
 impl TimingCluster {
@@ -112,9 +114,16 @@ impl TimingCluster {
         };
         change(&mut plan);
         let world = World::new(plan, false);
-        let (sent_at, replies) = Default::default();
-        let mut cluster =
-            Self { world, voters: Vec::new(), non_voter: 0, hung_node: None, sent_at, replies };
+        let (sent_at, replies, lost_values) = Default::default();
+        let mut cluster = Self {
+            world,
+            voters: Vec::new(),
+            non_voter: 0,
+            hung_node: None,
+            sent_at,
+            replies,
+            lost_values,
+        };
         cluster.advance(15 * SECOND);
         assert_eq!(cluster.world.unconverged_reason(), None);
         cluster
@@ -138,6 +147,9 @@ impl TimingCluster {
     }
 
     fn collect_replies(&mut self) {
+        let records = self.world.output().losses.iter().flat_map(|it| &it.records);
+        self.lost_values
+            .extend(records.filter_map(|(it, _)| it.loser.content.value().map(<[u8]>::to_vec)));
         for (token, reply) in std::mem::take(&mut self.world.effects.client_replies) {
             self.replies
                 .insert(token, (reply, self.world.now().since(self.sent_at[token.0 as usize])));

@@ -267,7 +267,11 @@ impl Session {
             };
             executed_count += 1;
             batch.count_commands(1);
+            let (reply_start, possible_writes) = (replies.len(), batch.possible_writes());
             let flow = self.handle_request(shared, batch, arguments, replies, &mut last_command);
+            if batch.possible_writes() != possible_writes {
+                replies.mark_acknowledgement(reply_start);
+            }
             // Queue the messages now, not at the end of the tick. If a script has just published them here, the batch
             // still has the shard's lock. So they are queued before another event loop can execute a later write at
             // that shard.
@@ -336,7 +340,7 @@ impl Session {
     }
 
     /// Which size limits apply to the client's requests. They are tighter before it has authenticated.
-    fn trust(&self) -> Trust {
+    pub(super) fn trust(&self) -> Trust {
         if self.is_authenticated { Trust::Authenticated } else { Trust::Stranger }
     }
 
@@ -735,7 +739,7 @@ impl Session {
         // so a copy of the last write does not imply copies of the others. Wait for all of them there.
         let writes = match batch.execution_target() {
             ExecutionSite::Remote => self.writes.all(),
-            ExecutionSite::Local | ExecutionSite::Queueing => {
+            ExecutionSite::Local | ExecutionSite::Outvoted | ExecutionSite::Queueing => {
                 self.writes.last().into_iter().collect()
             }
         };

@@ -33,7 +33,7 @@ use crate::protocol::model::cell::Cells;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::level::LEVEL_MAX;
-use crate::protocol::model::time::WallTime;
+use crate::protocol::model::skew::Disagreement;
 use crate::protocol::store::{Extent, Limit, Reader, Store};
 
 /// The first byte of a tagged task: MessagePack's `false`, which no encoded operation or restore batch starts with.
@@ -483,9 +483,8 @@ impl<'a> Task<'a> {
         self.perform_and_finish(self.begin(store, moment, mode, origin, is_out_of_memory))
     }
 
-    /// Like [`Self::execute`] in eventual mode, by the `rules` of the cluster's level. At a node whose clock is in
-    /// doubt, `latest_clock` is the latest time on any linked node's clock. Returns `None` if the task is then a write
-    /// that depends on which clock is right.
+    /// Like [`Self::execute`] in eventual mode, by the `rules` of the cluster's level. Returns `None` if the `clocks`
+    /// disagree, and the task depends on which of them is right.
     #[inline]
     pub(crate) fn execute_eventually(
         &self,
@@ -493,12 +492,12 @@ impl<'a> Task<'a> {
         moment: Moment,
         (origin, rules): (Origin, MergeRules),
         is_out_of_memory: bool,
-        latest_clock: Option<WallTime>,
+        clocks: Option<&Disagreement>,
     ) -> Option<TaskResult> {
         // An eviction may delete any key, and must go on.
-        let doubt = latest_clock
-            .filter(|_| self.step.is_write() && !matches!(self.step, Step::Evict { .. }))
-            .map(ClockDoubt::new);
+        let doubt = clocks
+            .filter(|_| !matches!(self.step, Step::Evict { .. }))
+            .and_then(|clocks| ClockDoubt::new(clocks, self.step.is_write()));
         let mut cx = self.begin(store, moment, Mode::Eventual, origin, is_out_of_memory);
         (cx.rules, cx.clock_doubt) = (rules, doubt.as_ref());
         let result = self.perform_and_finish(cx);

@@ -100,6 +100,8 @@ pub(crate) struct ReplicaState {
     pub(crate) service: ServiceState,
     pub(crate) freshness: Freshness,
     pub(crate) is_resyncing: bool,
+    /// Whether most linked clocks contradict this node's (`state::peer_clocks`).
+    pub(crate) is_clock_outvoted: bool,
 }
 
 impl Wait {
@@ -127,8 +129,12 @@ impl ServiceState {
 
 impl ReplicaState {
     /// A current replica in eventual mode.
-    pub(crate) const LOCAL: Self =
-        Self { service: ServiceState::Local, freshness: Freshness::Current, is_resyncing: false };
+    pub(crate) const LOCAL: Self = Self {
+        service: ServiceState::Local,
+        freshness: Freshness::Current,
+        is_resyncing: false,
+        is_clock_outvoted: false,
+    };
 
     /// Returns how to treat a request with this need. A request that would read the local copy waits while the copy
     /// catches up.
@@ -176,13 +182,16 @@ impl ReplicaState {
     }
 }
 
-/// The layout of `SharedState`'s byte: two bits of freshness, one bit for a resync, and the service state above them.
+/// The layout of `SharedState`'s byte: two bits of freshness, one bit each for a resync and an outvoted clock, and the
+/// service state above them.
 const FRESHNESS_MASK: u8 = 0b11;
 const RESYNCING_SHIFT: u8 = 2;
-const SERVICE_SHIFT: u8 = 3;
+const OUTVOTED_SHIFT: u8 = 3;
+const SERVICE_SHIFT: u8 = 4;
 
 /// The service state's code for the first `Wait`. The other waits follow in the order of `Wait::ALL`.
 const FIRST_WAIT_CODE: u8 = 4;
+const _: () = assert!(FIRST_WAIT_CODE as usize + Wait::ALL.len() <= 1 << (8 - SERVICE_SHIFT));
 
 /// A [`ReplicaState`] that the shard writes and its readers share. It is packed into one byte, so that a reader gets a
 /// consistent state from one atomic load.
@@ -206,7 +215,8 @@ impl SharedState {
             _ => Freshness::Stranded,
         };
         let is_resyncing = bits & (1 << RESYNCING_SHIFT) != 0;
-        ReplicaState { service, freshness, is_resyncing }
+        let is_clock_outvoted = bits & (1 << OUTVOTED_SHIFT) != 0;
+        ReplicaState { service, freshness, is_resyncing, is_clock_outvoted }
     }
 
     pub(crate) fn set(&self, state: ReplicaState) {
@@ -218,7 +228,9 @@ impl SharedState {
             ServiceState::Wait(wait) => FIRST_WAIT_CODE + wait as u8,
         };
         let resyncing_bit = u8::from(state.is_resyncing) << RESYNCING_SHIFT;
-        let bits = (service << SERVICE_SHIFT) | resyncing_bit | state.freshness as u8;
+        let outvoted_bit = u8::from(state.is_clock_outvoted) << OUTVOTED_SHIFT;
+        let bits =
+            (service << SERVICE_SHIFT) | outvoted_bit | resyncing_bit | state.freshness as u8;
         // Skip redundant stores, which would invalidate the readers' cache line.
         if bits != self.0.load(Ordering::Acquire) {
             self.0.store(bits, Ordering::Release);
@@ -242,9 +254,12 @@ mod tests {
             for (freshness, is_resyncing) in
                 [(Current, false), (CatchingUp, false), (CatchingUp, true), (Stranded, true)]
             {
-                let state = ReplicaState { service, freshness, is_resyncing };
-                shared.set(state);
-                assert_eq!(shared.get(), state);
+                for is_clock_outvoted in [false, true] {
+                    let state =
+                        ReplicaState { service, freshness, is_resyncing, is_clock_outvoted };
+                    shared.set(state);
+                    assert_eq!(shared.get(), state);
+                }
             }
         }
     }
@@ -267,7 +282,7 @@ mod tests {
             (Forward, CatchingUp, [Forward, Forward, loading]),
             (Halted, CatchingUp, [Halted; 3]),
         ] {
-            let state = ReplicaState { service, freshness, is_resyncing: false };
+            let state = ReplicaState { service, freshness, ..ReplicaState::LOCAL };
             assert_eq!(
                 [Need::Nothing, Need::Value, Need::StaleValue].map(|it| state.admit(it)),
                 expected

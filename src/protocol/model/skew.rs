@@ -15,6 +15,17 @@ pub(crate) const DIFFERENCE_MILLISECONDS_MAX: u64 = 60_000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Skew(pub(crate) [(NodeId, WallTime); 2]);
 
+/// The finding that no majority of the linked nodes agrees with this node's clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Disagreement {
+    /// This node's clock, and a typical one of those that disagree.
+    pub(crate) skew: Skew,
+    /// The latest time on any of the clocks, including this node's.
+    pub(crate) latest: WallTime,
+    /// Whether over half of the clocks are on one side of this node's. `skew` then names the middle one of them.
+    pub(crate) is_outvoted: bool,
+}
+
 impl Skew {
     /// Describes both clocks for the operator. `label` names a node.
     pub(crate) fn describe(&self, label: impl Fn(NodeId) -> String) -> String {

@@ -65,7 +65,7 @@ impl Shard {
         self.check_request_time(now, moment.wall, output);
         // A task with a ticket may have been sent to another replica before. Only the log knows whether that attempt
         // was applied, so the task is never executed locally.
-        let site = ticket.map_or(self.replica_state().service.into(), |_| ExecutionSite::Queueing);
+        let site = ticket.map_or(self.replica_state().into(), |_| ExecutionSite::Queueing);
         // Before its first peer, a node has no copy from which to answer a stale read.
         let accepts_stale = accepts_stale && self.pending_referral().is_none();
         match (order::path(Access::of(task), accepts_stale, site), &task.step) {

@@ -24,6 +24,7 @@ impl Shard {
     /// Gives a data shard's replica the control shard's readings.
     pub(crate) fn use_control_clocks(&mut self, readings: Readings) {
         self.state.peer_clocks_mut().use_control_shard(readings);
+        self.publish_state();
     }
 
     /// Describes two clocks that disagree, if this node therefore doubts its own.
@@ -34,7 +35,8 @@ impl Shard {
 
     pub(super) fn record_peer_clock(&mut self, now: Time, peer: NodeId, handshake: &Handshake) {
         let wall = handshake.group_info.as_ref().map_or(WallTime(0), |group_info| group_info.wall);
-        self.state.peer_clocks_mut().record(now, peer, wall);
+        let own_wall = self.state.wall();
+        self.state.peer_clocks_mut().record(now, (peer, handshake.incarnation), wall, own_wall);
     }
 
     /// Tells all peers this node's new time, and asks for theirs.
@@ -59,7 +61,7 @@ impl Shard {
         if self.state.peer_clocks_mut().update_warning(doubt.is_some()) && self.watches_clocks() {
             self.state.notify(match doubt {
                 Some(clocks) => Notice::Warning(format!(
-                    "{clocks}. In eventual mode, this node refuses writes that depend on a TTL: correct the wrong clock (NTP)"
+                    "{clocks}. In eventual mode, this node refuses commands that depend on a TTL: correct the wrong clock (NTP)"
                 )),
                 None => Notice::Info("this node's clock is no longer in doubt".to_owned()),
             });

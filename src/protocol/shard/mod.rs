@@ -597,6 +597,8 @@ impl Shard {
             service: self.service(),
             freshness,
             is_resyncing,
+            is_clock_outvoted: (self.state.clock_disagreement(self.state.wall()))
+                .is_some_and(|it| it.is_outvoted),
         });
     }
 

@@ -41,6 +41,7 @@ use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::integrity::Integrity;
+use crate::protocol::model::skew::Disagreement;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::{Intervals, VersionVector};
@@ -53,7 +54,7 @@ use crate::protocol::wire::level::{ClusterLevel, Levels};
 use arrivals::Arrivals;
 use clock::HybridClock;
 use durable::DurableDots;
-use peer_clocks::{Disagreement, PeerClocks};
+use peer_clocks::PeerClocks;
 use why::Conflicts;
 
 /// One replica's data and clocks.

@@ -177,9 +177,20 @@ impl Entry {
         // The marker has won. Drop the fields that it covers and its own earlier version, and note the covered fields
         // that must remain as tombstones.
         let mut to_tombstone = Vec::new();
+        // In strong mode, keys expire by the log's clock, on which the voters have agreed.
+        let is_early = incoming.indexes.losses.is_early(marker.0)
+            && !marker.1.epoch.is_strong()
+            && !incoming.indexes.causality.wrote(incoming.new.dot());
         fields.remove_where(|old_field, old| {
             let role = role_of(incoming.key, old_field);
             let covered = covers(marker, role, old_field, old);
+            if covered && is_early {
+                incoming.indexes.losses.capture_ended(
+                    incoming.key,
+                    (field, &incoming.new),
+                    (old_field, old),
+                );
+            }
             if covered && remains_as_tombstone(role, old_field) {
                 if old.is_live() {
                     // Record a conflict if the marker's writer had not seen this value.
@@ -212,6 +223,13 @@ impl Entry {
             && whole.is_live()
             && covers(marker, Role::Other, &whole_key, whole)
         {
+            if is_early {
+                incoming.indexes.losses.capture_ended(
+                    incoming.key,
+                    (field, &incoming.new),
+                    (&whole_key, whole),
+                );
+            }
             incoming.capture_if_concurrent(&whole_key, whole);
             incoming.indexes.remove_cell(incoming.key, &whole_key, whole.as_cell_ref());
             whole.content = Content::Tombstone;

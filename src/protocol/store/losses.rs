@@ -11,15 +11,20 @@
 //! - if the merge belongs to a fold or to a replay of the journal, which are not new writes;
 //! - unless it is provable that neither writer had seen the other's write. A write that merely arrives after its
 //!   successor gets none.
+//!
+//! One loss needs no concurrency. A node whose clock is ahead ends a key early, and its end marker removes values that
+//! it had seen. The merge must not depend on this node's clock, but the record may: `Losses::capture_ended`.
 
 use std::collections::BTreeSet;
 
 use super::Store;
 use super::hidden::Candidates;
+use super::readings::SAME_TTL_MILLISECONDS;
 use super::version::Cell;
 use super::view::CellView;
 use crate::protocol::model::cell::{Field, Key, SEEN_DOTS_MAX};
 use crate::protocol::model::conflict::{Record, Side};
+use crate::protocol::model::role::Role;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 
@@ -34,6 +39,8 @@ type FieldWithCell<'a> = (&'a [u8], &'a Cell);
 #[derive(Default)]
 pub(super) struct Losses {
     pub(super) is_recording: bool,
+    /// This node's time at the last merge of an end marker, or zero.
+    wall: WallTime,
     /// The pairs that are not yet checked against a read.
     pub(super) captured_pairs: Vec<Record>,
     /// How many pairs were left out because of `PAIRS_PER_WRITE_MAX`.
@@ -75,7 +82,26 @@ impl Losses {
         }
     }
 
-    /// Captures a pair of concurrent cells. `end_merge` and the caller of `take_losses` fill in the remaining fields.
+    /// Whether an end marker with this deadline ends a key that is clearly live by this node's clock.
+    pub(super) fn is_early(&self, deadline: WallTime) -> bool {
+        self.wall > WallTime(0) && deadline.0.saturating_sub(self.wall.0) >= SAME_TTL_MILLISECONDS
+    }
+
+    /// Captures that an early end marker has removed `loser`, if that is a client's value.
+    #[cold]
+    pub(super) fn capture_ended(
+        &mut self,
+        key: &Key,
+        marker: FieldWithCell<'_>,
+        loser: FieldWithCell<'_>,
+    ) {
+        let (field, cell) = loser;
+        if cell.is_live() && Role::of(field) != Role::Deadline {
+            self.push_pair(key, marker, loser);
+        }
+    }
+
+    /// Captures a pair of concurrent cells.
     fn capture_pair(&mut self, key: &Key, winner: FieldWithCell<'_>, loser: FieldWithCell<'_>) {
         let ((_, winning_cell), (_, losing_cell)) = (winner, loser);
         // A cell lists the dots that its writer had seen, but only up to `SEEN_DOTS_MAX`. A full list drops the dots
@@ -84,9 +110,17 @@ impl Losses {
         let seen = winning_cell.seen();
         let may_be_seen = seen.entries().len() >= SEEN_DOTS_MAX
             && seen.iter().all(|dot| dot.seq >= losing_cell.dot().seq);
-        if !self.is_recording || may_be_seen || key.is_internal() {
+        if !may_be_seen {
+            self.push_pair(key, winner, loser);
+        }
+    }
+
+    /// Copies a pair. `end_merge` and the caller of `take_losses` fill in the remaining fields.
+    fn push_pair(&mut self, key: &Key, winner: FieldWithCell<'_>, loser: FieldWithCell<'_>) {
+        if !self.is_recording || key.is_internal() {
             return;
         }
+        let (_, winning_cell) = winner;
         // The pairs of one winner are adjacent in `captured_pairs`. So if the pair that is `PAIRS_PER_WRITE_MAX` from
         // the end has this winner, so have all later ones, and the limit is reached.
         let pair_at_limit = self.captured_pairs.iter().nth_back(PAIRS_PER_WRITE_MAX - 1);
@@ -139,6 +173,11 @@ impl Store {
     /// Turns on conflict recording. The shard then [takes](Self::take_losses) the records for each output.
     pub(in crate::protocol) fn enable_loss_records(&mut self) {
         self.indexes.losses.is_recording = true;
+    }
+
+    /// Tells the store this node's time, for `Losses::is_early` alone.
+    pub(in crate::protocol) fn set_wall_of_losses(&mut self, wall: WallTime) {
+        self.indexes.losses.wall = wall;
     }
 
     /// Drops the pair that the last merge has captured for `loser`, because the caller has found that the two writes

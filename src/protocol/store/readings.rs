@@ -30,7 +30,7 @@ use crate::protocol::model::time::WallTime;
 const SEARCHED_ELEMENTS_MAX: usize = 1_024;
 
 /// TTLs that end within this many milliseconds of each other are the same to a reader.
-const SAME_TTL_MILLISECONDS: u64 = 1_000;
+pub(super) const SAME_TTL_MILLISECONDS: u64 = 1_000;
 
 /// The time at which to read a key so that its TTL has no effect.
 const BEFORE_ANY_EXPIRY: WallTime = WallTime(0);

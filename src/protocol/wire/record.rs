@@ -107,6 +107,8 @@ pub struct Append {
     /// Whether the records include a write that this node has issued for a client. Its reply may then have to wait
     /// until the records are durable.
     pub awaited: bool,
+    /// Whether a client's write has changed nothing. Its reply may rest on earlier awaited records, and waits for those.
+    pub has_empty_write: bool,
     /// Whether the records must be synced at once, regardless of the sync interval, for example because a quorum may be
     /// waiting for them.
     pub urgent: bool,
@@ -259,6 +261,7 @@ impl Append {
         }
         self.records.clear();
         self.awaited = false;
+        self.has_empty_write = false;
         self.urgent = false;
         self.unit_depth = 0;
         self.unit_start = 0;

@@ -12,7 +12,7 @@ use crate::protocol::gossip::overlay::Carrier;
 use crate::protocol::lifecycle::roster::is_entry_of;
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen, Write};
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::role;
+use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Merge;
@@ -156,6 +156,10 @@ impl WritePath<'_> {
         let reserved_content = key.is_reserved().then(|| content.clone());
         // A join may bring a cell that this replica has had before, so a join's cell never counts as new.
         let is_new_value = !is_join && content.value().is_some();
+        if Role::of(&field) == Role::EndMarker {
+            let wall = self.state.wall();
+            self.state.store_mut().set_wall_of_losses(wall);
+        }
         let store = self.state.store_mut();
         let new = NewCell { stamp, seq: dot.seq, content, seen };
         let merged = store.merge_cell(&key, &field, new, is_last_of_key);

@@ -55,9 +55,8 @@ impl WritePath<'_> {
         let (store, is_full) = (self.state.store(), self.state.is_full());
         let (disagreement, writer) =
             (self.state.clock_disagreement(moment.wall), (origin, self.state.merge_rules()));
-        let latest_clock = disagreement.as_ref().map(|it| it.latest);
         let Some(TaskResult { cells, answer, effects, .. }) =
-            task.execute_eventually(store, moment, writer, is_full, latest_clock)
+            task.execute_eventually(store, moment, writer, is_full, disagreement.as_ref())
         else {
             let clocks = disagreement.map(|it| it.skew.describe(|node| self.roster.label(node)));
             return Outcome::failed(Failure::ClockSkew(clocks.unwrap_or_default()));
@@ -80,6 +79,8 @@ impl WritePath<'_> {
         };
         if !matches!(task.step, Step::Evict { .. } | Step::Sweep(_)) {
             self.await_sync(&written, output);
+            output.append.has_empty_write |=
+                matches!(written, Ok(None)) && self.state.has_journal() && task.step.is_write();
         }
         let effects = effects.filter(|_| written.is_ok());
         Outcome { effects, ..outcome_of_write(written, answer) }

@@ -316,7 +316,7 @@ impl Replica {
     /// Returns where this replica executes tasks now: locally, or through the log.
     #[inline]
     pub(crate) fn execution_target(&self) -> ExecutionSite {
-        self.state().service.into()
+        self.state().into()
     }
 }
 

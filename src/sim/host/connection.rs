@@ -83,7 +83,7 @@ impl HostContext<'_> {
             let task = prepared.as_ref().and_then(|prepared| prepared.task(wall));
             let task = task.expect("the simulator's own clients send valid commands");
             let site = match (&self.host.partition, self.host.home()) {
-                (None, Some(home)) => home.service().into(),
+                (None, Some(home)) => home.replica_state().into(),
                 _ => ExecutionSite::Remote,
             };
             let access = Access::of(&task);

@@ -126,6 +126,87 @@ fn two_nodes_that_disagree_both_refuse() {
     }
 }
 
+/// A rate limiter at the server must keep its TTLs while the only peer is back with a slow clock.
+#[test]
+fn a_steady_clock_wins_a_tie_against_a_restarted_peer() {
+    let set = "SET session 1 EX 1800";
+    for replicas in [None, Some(2)] {
+        let mut cluster = TimingCluster::eventual(2, replicas);
+        cluster.act(Act::Crash(1));
+        cluster.set_clock(1, -120_000);
+        cluster.act(Act::Restart(1));
+        cluster.advance(5 * SECOND);
+        for line in [set, "INCR hits", "EXPIRE hits 60"] {
+            cluster.answer(0, line);
+        }
+        cluster.refusal(1, set);
+        assert_eq!(cluster.answer(1, "GET session"), Answer::bulk("1"));
+        // The server's own restart ends its advantage.
+        cluster.act(Act::Crash(0));
+        cluster.act(Act::Restart(0));
+        cluster.advance(5 * SECOND);
+        cluster.refusal(0, set);
+    }
+}
+
+#[test]
+fn an_outvoted_node_refuses_reads_on_which_the_clocks_disagree() {
+    for replicas in [None, Some(3)] {
+        // A slow clock sees an expired token as live, and a fast one a live token as expired.
+        for (error, ttl) in [(-HOUR_MILLISECONDS, 1), (HOUR_MILLISECONDS, 1_800)] {
+            let mut cluster = TimingCluster::eventual(3, replicas);
+            cluster.set_clock(0, error);
+            for line in
+                [&format!("SET {{k}}token 1 EX {ttl}"), "SET {k}long 1 EX 86400", "SET {k}plain 1"]
+            {
+                cluster.answer(1, line);
+            }
+            cluster.advance(2 * SECOND);
+            for line in
+                ["GET {k}token", "EXISTS {k}token", "MGET {k}plain {k}token", "TTL {k}token"]
+            {
+                cluster.refusal(0, line);
+                cluster.answer(1, line);
+            }
+            for line in ["GET {k}long", "GET {k}plain"] {
+                assert_eq!(cluster.answer(0, line), Answer::bulk("1"));
+            }
+            // Without the third node it is a tie.
+            cluster.act(Act::Crash(2));
+            cluster.advance(5 * SECOND);
+            cluster.answer(0, "GET {k}token");
+        }
+    }
+}
+
+/// The laptop boots with a clock that is an hour ahead and has no links yet, or is linked and 45 s ahead. With a right
+/// clock, the hash has expired everywhere, and nothing is lost.
+#[test]
+fn fields_that_a_fast_clock_ends_early_are_recorded() {
+    for replicas in [None, Some(2)] {
+        for (error, ttl, is_linked) in
+            [(HOUR_MILLISECONDS, 1_800, false), (45_000, 40, true), (0, 1, true)]
+        {
+            let mut cluster = TimingCluster::eventual(2, replicas);
+            cluster.answer(0, "HSET hash a first b second");
+            cluster.answer(0, &format!("EXPIRE hash {ttl}"));
+            cluster.advance(SECOND);
+            if !is_linked {
+                cluster.act(Act::Crash(0));
+            }
+            cluster.set_clock(1, error);
+            cluster.answer(1, "HSET hash c third");
+            if !is_linked {
+                cluster.act(Act::Restart(0));
+            }
+            cluster.advance(5 * SECOND);
+            assert_eq!(cluster.answer(0, "HLEN hash"), Answer::Integer(1));
+            let lost = ["first", "second"].into_iter().filter(|_| error > 0).map(Vec::from);
+            assert_eq!(cluster.lost_values, lost.collect(), "{replicas:?} {error}");
+        }
+    }
+}
+
 /// A node refuses from the first request after its clock has stepped, and no longer once it has no links.
 #[test]
 fn a_step_counts_at_once_and_a_reading_ends_with_its_link() {
