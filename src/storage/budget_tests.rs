@@ -143,7 +143,7 @@ impl<'a> Node<'a> {
         self.cells.retain(|_, (number, value)| value.is_some() || *number as usize > durable_count);
         self.bytes -= size(None) * (count - self.cells.len()) as i64;
         self.publish();
-        if self.journal.space().needs_probe() {
+        if self.journal.space().plan_probe(self.now) {
             self.journal.space().probe();
         }
         match self.continue_snapshot() {

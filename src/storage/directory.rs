@@ -37,6 +37,9 @@ pub(crate) const BLOB_BYTES_MAX: usize = 1 << 20;
 /// The prefix of the files in which a node keeps the secret and the settings of the cluster that it has joined.
 const JOINED_PREFIX: &str = "joined.";
 
+/// The file with the token for HTTP administration.
+pub(crate) const TOKEN_FILE: &str = "http.token";
+
 pub(crate) const FORMAT_FILE: &str = "format";
 pub(crate) const LOCK_FILE: &str = "lock";
 /// The file that holds disk space for the time when the disk is full. It has no content, and may be missing.
@@ -277,6 +280,7 @@ pub(super) fn check_is_new(path: &Path) -> Result<bool, StorageError> {
 fn is_data_file(name: &str) -> bool {
     let name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
     name.ends_with(BLOB_SUFFIX)
+        || name == TOKEN_FILE
         || ["segment-", "snapshot-", DAMAGED_PREFIX, JOINED_PREFIX]
             .iter()
             .any(|prefix| name.starts_with(prefix))

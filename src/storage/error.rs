@@ -6,6 +6,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::system::advice;
+
 /// An error of a data directory, or of its journal, snapshots or blobs.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
@@ -150,7 +152,7 @@ pub enum StorageError {
     #[error("records were discarded while the snapshot was written; begin another one")]
     SnapshotOvertaken,
     /// The disk is full. Existing data is unchanged.
-    #[error("no space for {}{}: {source}; free some space", path.display(), format_needed(*needs))]
+    #[error("no space for {}{}: {source}; {}", path.display(), format_needed(*needs), room_advice(path))]
     NoRoom {
         /// The file that could not be written.
         path: PathBuf,
@@ -176,7 +178,7 @@ pub enum StorageError {
 
 impl StorageError {
     /// Wraps an I/O error with its file. A lack of space or permission gets its own variant.
-    pub(super) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
+    pub(crate) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         let path = path.to_owned();
         match source.kind() {
             kind if is_out_of_space(kind) => Self::NoRoom { path, needs: None, source },
@@ -199,6 +201,10 @@ impl StorageError {
     pub fn is_no_room(&self) -> bool {
         matches!(self, Self::NoRoom { .. })
     }
+}
+
+fn room_advice(file: &Path) -> String {
+    file.parent().and_then(advice::more_inodes).unwrap_or_else(|| "free some space".to_owned())
 }
 
 fn format_needed(needs: Option<u64>) -> String {

@@ -90,7 +90,9 @@ pub(crate) use backup::{BackupPart, BackupReader, BackupSummary, BackupWriter};
 pub(crate) use budget::Pressure;
 pub use counts::JournalCounts;
 pub use directory::Directory;
-pub(crate) use directory::{FORMAT_FILE, LOCK_FILE, create_if_absent, file_names, lock_holder};
+pub(crate) use directory::{
+    FORMAT_FILE, LOCK_FILE, TOKEN_FILE, create_if_absent, file_names, lock_holder,
+};
 pub(crate) use directory::{blob_path, has_journal, read_blob};
 pub use error::{Rejected, Stopped, StorageError};
 pub(crate) use estimate::Estimate;

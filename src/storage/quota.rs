@@ -3,11 +3,17 @@
 //! A write that fails for lack of space reveals the quota: it is what the files then take. That alone would come too late
 //! to make room. So a *probe* briefly grows the spare file to the space that the node will need next, whenever that is
 //! more than it has ever been granted.
+//!
+//! A probe that meets the quota takes all of it for a moment, in which other programs under that quota cannot write. So
+//! a known quota is probed again only while it is too small for the node, and ever more rarely.
 
 use std::io;
 use std::path::Path;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::budget::{Budget, SPARE_BYTES};
 use super::error::is_out_of_space;
@@ -16,6 +22,10 @@ use super::usage::{UNLIMITED, Usage, resize_spare};
 
 /// The spare file grows in this many steps. The step that meets a quota is divided into as many again.
 const PROBE_STEPS: i64 = 32;
+
+/// The pause between two probes of a known quota doubles from the first of these times to the second.
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// What is known about a directory's quota.
 #[derive(Debug)]
@@ -26,11 +36,18 @@ pub(super) struct Quota {
     granted: AtomicI64,
     /// The greatest state that would fit under any quota that the probes may have missed.
     safe_state: AtomicI64,
+    /// When the known quota was last probed again, and the pause after that.
+    last_retry: Mutex<Option<(Instant, Duration)>>,
 }
 
 impl Quota {
     pub(super) fn new() -> Self {
-        Self { bytes: UNLIMITED.into(), granted: 0.into(), safe_state: UNLIMITED.into() }
+        Self {
+            bytes: UNLIMITED.into(),
+            granted: 0.into(),
+            safe_state: UNLIMITED.into(),
+            last_retry: Mutex::default(),
+        }
     }
 
     pub(super) fn bytes(&self) -> i64 {
@@ -45,6 +62,18 @@ impl Quota {
     #[inline]
     pub(super) fn is_outrun_by(&self, state: i64) -> bool {
         state > self.safe_state.load(Relaxed)
+    }
+
+    /// Whether the pause since the last probe of the known quota is over. If so, the next one begins.
+    pub(super) fn take_retry(&self, now: Instant) -> bool {
+        let mut last_retry = self.last_retry.lock();
+        let pause = match *last_retry {
+            Some((at, pause)) if now < at + pause => return false,
+            Some((at, pause)) if now < at + 2 * RETRY_PAUSE_MAX => (2 * pause).min(RETRY_PAUSE_MAX),
+            _ => RETRY_PAUSE_MIN,
+        };
+        *last_retry = Some((now, pause));
+        true
     }
 
     /// Learns from a write of `bytes` that has failed for lack of space, and whose file is still there.

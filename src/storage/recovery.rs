@@ -120,8 +120,7 @@ pub(super) struct RepairPlan {
     pub(super) report: Recovery,
     /// The number of the segment in which the journal continues.
     pub(super) next_segment: u64,
-    /// The number of a segment that lacks an end marker, and the offset where its records end.
-    unfinished_segment: Option<(u64, usize)>,
+    tail: Option<Tail>,
     /// Obsolete files, in a safe order of removal.
     obsolete_files: Vec<String>,
     /// Damaged snapshots, which are moved aside.
@@ -129,6 +128,18 @@ pub(super) struct RepairPlan {
     /// Segments and snapshots that stay, with their lengths.
     pub(super) segment_lengths: BTreeMap<u64, u64>,
     pub(super) snapshot_lengths: BTreeMap<u64, u64>,
+}
+
+/// The end of the last segment with records, from where no frame says that it was synced.
+///
+/// After a failed sync, Linux keeps the pages that it could not write, and marks them clean. They can be read until the
+/// machine restarts, and a second sync succeeds without writing them. So recovery writes the tail again.
+#[derive(Debug)]
+struct Tail {
+    segment: u64,
+    offset: usize,
+    bytes: Vec<u8>,
+    has_end_marker: bool,
 }
 
 type Visit<'a> = &'a mut dyn FnMut(RecoveredFrame<'_>) -> Result<(), Rejected>;
@@ -349,7 +360,6 @@ impl Reader<'_> {
         let mut file = Vec::new();
         // `unmarked_end` is the segment and offset at which the records stop without an end marker, as after a crash.
         // No later segment may have records then.
-        let mut last_with_records = None;
         let mut unmarked_end: Option<(u64, usize)> = None;
         let mut last_before_gap = last;
         for number in segments.range(first..).copied() {
@@ -386,7 +396,12 @@ impl Reader<'_> {
             self.plan.report.segments += 1;
             self.plan.report.frames += scan.record_count;
             if scan.record_count > 0 {
-                last_with_records = Some(number);
+                self.plan.tail = Some(Tail {
+                    segment: number,
+                    offset: scan.synced_offset,
+                    bytes: file.get(scan.synced_offset..scan.end_offset).unwrap_or_default().into(),
+                    has_end_marker: matches!(scan.ending, Ending::Marker(_)),
+                });
             }
             let offset = scan.end_offset as u64;
             let lacks_end_marker = matches!(scan.ending, Ending::Unmarked | Ending::Torn);
@@ -418,11 +433,8 @@ impl Reader<'_> {
             }
             self.report_progress(file.len() as u64);
         }
-        self.plan.next_segment =
-            last_with_records.map_or(first, |last_with_records| last_with_records + 1);
         // A segment without records is replaced, and needs no end marker.
-        self.plan.unfinished_segment =
-            unmarked_end.filter(|(number, _)| *number < self.plan.next_segment);
+        self.plan.next_segment = self.plan.tail.as_ref().map_or(first, |tail| tail.segment + 1);
         debug_assert!(last_before_gap + 1 >= self.plan.next_segment, "no hole is left behind");
         // Remove the later segments from the last one backwards, so that after a crash the remaining numbers are still
         // consecutive. Segment `next_segment` is overwritten instead.
@@ -625,13 +637,17 @@ fn load_segment(path: &Path, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
 }
 
 impl RepairPlan {
-    /// Performs the repairs that [`read`] planned: writes the missing end marker, moves damaged snapshots aside, and
+    /// Performs the repairs that [`read`] planned: completes the last segment, moves damaged snapshots aside, and
     /// removes obsolete files.
     pub(super) fn apply(&mut self, directory: &Directory) -> Result<(), StorageError> {
         let path = directory.path();
-        if let Some((number, records_end)) = self.unfinished_segment {
-            let bytes = write_end_marker(directory, number, records_end)?;
-            self.segment_lengths.insert(number, bytes);
+        if let Some(tail) = self.tail.take() {
+            match tail.complete(directory) {
+                Ok(bytes) => drop(self.segment_lengths.insert(tail.segment, bytes)),
+                // A full copy-on-write file system overwrites nothing, and must not keep the node from starting.
+                Err(error) if error.is_no_room() && tail.has_end_marker => {}
+                Err(error) => return Err(error),
+            }
         }
         if !self.damaged_snapshots.is_empty() {
             let names: Vec<&str> = self.damaged_snapshots.iter().map(String::as_str).collect();
@@ -653,27 +669,29 @@ impl RepairPlan {
     }
 }
 
-/// Writes an end marker at the offset `records_end`, truncates the segment after it, and returns the new length. The
-/// records are synced first, because the marker declares them synced.
-fn write_end_marker(
-    directory: &Directory,
-    number: u64,
-    records_end: usize,
-) -> Result<u64, StorageError> {
-    let path = segment_path(directory.path(), number);
-    let salt = Salt::new(FileKind::Segment, directory.id(), number);
-    let marker =
-        frame::encode_frame(Kind::Closed, &[], salt, records_end as u64, records_end as u32);
-    let write = || {
-        let mut file = OpenOptions::new().write(true).open(&path)?;
-        system::sync_all(&file)?;
-        file.seek(SeekFrom::Start(records_end as u64))?;
-        file.write_all(&marker)?;
-        // Sync before truncating: a short file without an end marker would look damaged.
-        system::sync_data(&file)?;
-        file.set_len((records_end + marker.len()) as u64)?;
-        system::sync_all(&file)?;
-        Ok((records_end + marker.len()) as u64)
-    };
-    write().map_err(|source| StorageError::io("end", &path, source))
+impl Tail {
+    /// Makes the tail durable. If the segment lacks an end marker, adds one and truncates the segment after it. Returns
+    /// the segment's length.
+    fn complete(&self, directory: &Directory) -> Result<u64, StorageError> {
+        let path = segment_path(directory.path(), self.segment);
+        let salt = Salt::new(FileKind::Segment, directory.id(), self.segment);
+        let end = self.offset + self.bytes.len();
+        let write = || {
+            let mut file = OpenOptions::new().write(true).open(&path)?;
+            file.seek(SeekFrom::Start(self.offset as u64))?;
+            file.write_all(&self.bytes)?;
+            // The records are synced first, because the marker declares them synced.
+            system::sync_all(&file)?;
+            if !self.has_end_marker {
+                let marker = frame::encode_frame(Kind::Closed, &[], salt, end as u64, end as u32);
+                file.write_all(&marker)?;
+                // Sync before truncating: a short file without an end marker would look damaged.
+                system::sync_data(&file)?;
+                file.set_len((end + marker.len()) as u64)?;
+                system::sync_all(&file)?;
+            }
+            Ok(file.metadata()?.len())
+        };
+        write().map_err(|source| StorageError::io("end", &path, source))
+    }
 }

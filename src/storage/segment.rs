@@ -276,6 +276,8 @@ pub(super) struct Scan {
     pub(super) record_count: u64,
     /// The offset after the last valid frame, including any end marker.
     pub(super) end_offset: usize,
+    /// The offset up to which the last valid frame says that the file was synced.
+    pub(super) synced_offset: usize,
     pub(super) ending: Ending,
 }
 
@@ -285,16 +287,16 @@ pub(super) fn scan<E>(
     salt: Salt,
     mut visit: impl FnMut(usize, &[u8]) -> Result<(), E>,
 ) -> Result<Scan, E> {
-    let (mut offset, mut record_count) = (FILE_HEADER_BYTES, 0);
+    let (mut offset, mut last_offset, mut record_count) = (FILE_HEADER_BYTES, FILE_HEADER_BYTES, 0);
     let ending = loop {
         match frame::read_at(file, salt, offset) {
             FrameAtOffset::Frame(Kind::Data, payload) => {
                 visit(offset, payload)?;
-                offset += FRAME_HEADER_BYTES + payload.len();
+                (last_offset, offset) = (offset, offset + FRAME_HEADER_BYTES + payload.len());
                 record_count += 1;
             }
             FrameAtOffset::Frame(kind @ (Kind::Rotated | Kind::Closed), _) => {
-                offset += FRAME_HEADER_BYTES;
+                (last_offset, offset) = (offset, offset + FRAME_HEADER_BYTES);
                 break Ending::Marker(kind);
             }
             FrameAtOffset::Frame(Kind::Footer | Kind::Metadata, _) => {
@@ -306,7 +308,11 @@ pub(super) fn scan<E>(
             FrameAtOffset::Bad(what) => break classify_tail(file, salt, offset, what),
         }
     };
-    Ok(Scan { record_count, end_offset: offset, ending })
+    let last =
+        file.get(last_offset..).and_then(|it| frame::header_at(it, salt, last_offset as u64));
+    let synced_offset =
+        last.map_or(0, |it| it.synced_offset as usize).clamp(FILE_HEADER_BYTES, offset);
+    Ok(Scan { record_count, end_offset: offset, synced_offset, ending })
 }
 
 /// Whether a segment whose records stop at `records_end` without an end marker was truncated from outside, as by an

@@ -319,10 +319,9 @@ impl Space {
         self.check_patience(Instant::now());
     }
 
-    /// Whether writers wait for a probe, or a quota limits the node and may have been raised.
-    pub(crate) fn needs_probe(&self) -> bool {
-        self.awaits_probe()
-            || self.has_quota() && (self.is_lacking() || self.expected().is_snapshot_due())
+    /// Whether to probe now, because writers wait for that, or a quota that is too small may have been raised.
+    pub(crate) fn plan_probe(&self, now: Instant) -> bool {
+        self.awaits_probe() || self.has_quota() && self.is_lacking() && self.quota.take_retry(now)
     }
 
     /// Looks for a quota.

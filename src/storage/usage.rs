@@ -67,7 +67,7 @@ pub(super) fn resize_spare(path: &Path, bytes: i64) -> io::Result<()> {
     if growth >= 0 {
         #[cfg(test)]
         super::modelled_disk::claim(path, growth)?;
-        return file.allocate(bytes as u64);
+        return system::allocate(&file, bytes as u64);
     }
     let shorten = || {
         #[cfg(test)]

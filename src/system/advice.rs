@@ -109,6 +109,16 @@ pub(crate) fn remedy_for_send_error(error: &io::Error) -> &'static str {
     }
 }
 
+/// What to do if the disk of a directory has no inodes left, which looks like a lack of space.
+pub(crate) fn more_inodes(directory: &Path) -> Option<String> {
+    super::lacks_inodes(directory).then(|| {
+        format!(
+            "remove some files from the disk of {}, which has no inodes left (`df -i`)",
+            directory.display()
+        )
+    })
+}
+
 /// How to make the node's account the owner of a directory.
 pub(crate) fn change_owner(path: &Path) -> String {
     format!(

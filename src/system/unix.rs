@@ -235,6 +235,36 @@ pub(crate) fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
+/// Extends a file to `bytes`, and reserves their space.
+pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    // macOS reserves the given length beyond what the file already has, and `fs4` gives it the total.
+    #[cfg(target_os = "macos")]
+    {
+        use nix::fcntl::{FcntlArg, fcntl};
+        use nix::libc::{F_ALLOCATEALL, F_PEOFPOSMODE, fstore_t};
+        let added = bytes.saturating_sub(fs4::FileExt::allocated_size(file)?);
+        let mut request = fstore_t {
+            fst_flags: F_ALLOCATEALL,
+            fst_posmode: F_PEOFPOSMODE,
+            fst_offset: 0,
+            fst_length: added.cast_signed(),
+            fst_bytesalloc: 0,
+        };
+        if added > 0 {
+            fcntl(file, FcntlArg::F_PREALLOCATE(&mut request))?;
+        }
+        file.set_len(bytes)
+    }
+    #[cfg(not(target_os = "macos"))]
+    fs4::FileExt::allocate(file, bytes)
+}
+
+/// Whether the file system of `path` has too few free inodes for a segment, a snapshot and their temporary files.
+pub(crate) fn lacks_inodes(path: &Path) -> bool {
+    // A file system that allocates inodes on demand reports a total of zero.
+    rustix::fs::statvfs(path).is_ok_and(|disk| disk.f_files > 0 && disk.f_favail < 4)
+}
+
 /// How long this process may make a file, if there is a limit.
 pub(crate) fn file_bytes_max() -> Option<u64> {
     getrlimit(Resource::Fsize).current

@@ -269,6 +269,16 @@ pub(crate) fn open_files_max() -> Option<u64> {
 /// Does nothing, as there is no limit to raise.
 pub(crate) fn raise_open_files_max() {}
 
+/// Extends a file to `bytes`, and reserves their space.
+pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    fs4::FileExt::allocate(file, bytes)
+}
+
+/// NTFS has no fixed number of inodes.
+pub(crate) fn lacks_inodes(_path: &Path) -> bool {
+    false
+}
+
 /// Windows does not limit the length of a process's files.
 pub(crate) fn file_bytes_max() -> Option<u64> {
     None

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::common::{NodeProcess, Reply, eventually};
+use crate::common::{NodeProcess, Reply, eventually, finish, quorumor};
 use crate::site::Site;
 use crate::{agree, nemesis, sealed};
 
@@ -41,22 +41,19 @@ fn write_until_refused(node: &NodeProcess) -> (Expected, String) {
     let clients = (0..CLIENTS).map(|client| {
         thread::spawn(move || {
             let mut expected = Expected::new();
-            let mut line = None;
+            let mut line = crate::common::Client::connect(door);
             for number in 0.. {
                 let key = format!("load{client}.{number}");
                 let value = format!("{number}{}", ".".repeat(VALUE_BYTES));
-                let line = line.get_or_insert_with(|| crate::common::Client::connect(door));
-                match line.try_ask(&["SET", &key, &value]) {
-                    Ok(Reply::Error(text)) => return (expected, text),
-                    Ok(reply) => {
+                match line.ask(&["SET", &key, &value]) {
+                    // The node does not claim what it could not make durable.
+                    Reply::Error(text) if text.starts_with("UNKNOWN") => {
+                        expected.insert(key, vec![String::new(), value]);
+                    }
+                    Reply::Error(text) => return (expected, text),
+                    reply => {
                         assert_eq!(reply, Reply::Simple("OK".into()));
                         expected.insert(key, vec![value]);
-                    }
-                    // Its fate is not known: the node does not claim what it could not make durable.
-                    Err(_) => {
-                        *line = crate::common::Client::connect(door);
-                        let maybe = expected.entry(key).or_insert_with(|| vec![String::new()]);
-                        maybe.push(value);
                     }
                 }
             }
@@ -108,7 +105,7 @@ fn reopened(node: &NodeProcess, expected: &mut Expected, round: &str) -> Duratio
     eventually("writes to be taken again", || match node.client().try_ask(&["SET", &key, "yes"]) {
         Ok(Reply::Simple(_)) => Some(()),
         Ok(Reply::Error(text)) => {
-            assert!(text.starts_with("MISCONF"), "{text}");
+            assert!(text.starts_with("MISCONF") || text.starts_with("UNKNOWN"), "{text}");
             None
         }
         Ok(other) => panic!("{other:?}"),
@@ -250,7 +247,11 @@ fn failed() {
             site.abort_file_system(0);
             why = eventually("the disk to fail", || {
                 match nodes[0].client().try_ask(&["SET", "k", "v"]) {
-                    Ok(Reply::Error(text)) if !refuses_for_now(&text) => Some(text),
+                    Ok(Reply::Error(text))
+                        if text.starts_with("MISCONF") && !refuses_for_now(&text) =>
+                    {
+                        Some(text)
+                    }
                     _ => None,
                 }
             });
@@ -269,5 +270,49 @@ fn failed() {
         println!("after a restart writes were taken within {took:?}");
         agree(&nodes);
         nodes.iter().for_each(|node| shows(node, &expected));
+    });
+}
+
+/// A thin disk runs out of blocks, and one sync fails. The kernel keeps the unwritten pages and marks them clean, so the
+/// restarted node reads records that are not on the disk. The next mount no longer has them.
+#[test]
+fn a_failed_sync_leaves_a_directory_that_opens_after_a_reboot() {
+    sealed::run(TAKES, || {
+        let site = Site::sealed(1, DISK_BYTES);
+        site.put_in_failing_disk(0);
+        let mut node = NodeProcess::launch(site.launch(0, "always"));
+        let mut expected = Expected::new();
+        reopened(&node, &mut expected, "start");
+        site.fill_behind_disk(0);
+        let value = ".".repeat(VALUE_BYTES);
+        let reply = node.client().try_ask(&["SET", "lost", &value]);
+        assert!(!matches!(reply, Ok(Reply::Simple(_))), "the sync has not failed");
+        expected.insert("lost".to_owned(), vec![String::new(), value]);
+        site.mend_disk(0);
+        for is_reboot in [false, true] {
+            node.kill();
+            if is_reboot {
+                site.put_in_mended_disk(0);
+            }
+            node.start_again(&[]);
+            reopened(&node, &mut expected, &is_reboot.to_string());
+            shows(&node, &expected);
+        }
+    });
+}
+
+#[test]
+fn a_lack_of_inodes_is_named() {
+    sealed::run(TAKES, || {
+        let site = Site::sealed(1, 16 * DISK_BYTES);
+        let node = NodeProcess::launch(site.launch(0, "interval"));
+        let files = site.use_up_inodes(0);
+        let (_, why) = write_until_refused(&node);
+        assert!(why.contains("no inodes") && !why.contains("MiB"), "{why}");
+        let doctor = ["doctor", "--discovery=off", "--http=0", "--data"];
+        let report = finish(quorumor().args(doctor).arg(files.with_file_name("new"))).stdout;
+        assert!(report.contains("no inodes") && !report.contains("chown"), "{report}");
+        std::fs::remove_dir_all(files).expect("a folder of ours");
+        reopened(&node, &mut Expected::new(), "inodes");
     });
 }

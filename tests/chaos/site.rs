@@ -8,7 +8,7 @@
 use std::fs;
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::common::needs::{faketime, privileged, tool};
@@ -211,17 +211,23 @@ impl Site {
 
     /// Fills a disk to the last byte.
     pub(crate) fn fill(&self, index: usize) {
-        let mut file = fs::File::options()
-            .create(true)
-            .append(true)
-            .open(self.disk(index).join("ballast"))
-            .expect("a file of ours");
-        let mut bytes = vec![1; BALLAST_BYTES];
-        while !bytes.is_empty() {
-            if file.write_all(&bytes).is_err() {
-                bytes.truncate(bytes.len() / 2);
-            }
-        }
+        fill_folder(&self.disk(index));
+    }
+
+    /// Makes a failing disk fail at its next write to a block that has only zeros, such as a segment's unused part.
+    pub(crate) fn fill_behind_disk(&self, index: usize) {
+        run("sync", &["-f", &self.disk(index).display().to_string()]);
+        run("fallocate", &["--dig-holes", &self.behind(index).join("image").display().to_string()]);
+        fill_folder(&self.behind(index));
+    }
+
+    /// Leaves a disk without a free inode. Returns the folder of the files that have taken them.
+    pub(crate) fn use_up_inodes(&self, index: usize) -> PathBuf {
+        run("mount", &["-o", "remount,nr_inodes=100", &self.disk(index).display().to_string()]);
+        let folder = self.disk(index).join("many");
+        fs::create_dir(&folder).expect("a folder of ours");
+        assert!((0..100).any(|number| fs::write(folder.join(number.to_string()), "").is_err()));
+        folder
     }
 
     /// Frees so many bytes of a disk that was filled.
@@ -374,6 +380,16 @@ impl Site {
         let new = self.clock.with_extension("new");
         fs::write(&new, format!("{offset}\n")).expect("a file of ours");
         fs::rename(&new, &self.clock).expect("a file of ours");
+    }
+}
+
+fn fill_folder(folder: &Path) {
+    let ballast = fs::File::options().create(true).append(true).open(folder.join("ballast"));
+    let (mut file, mut bytes) = (ballast.expect("a file of ours"), vec![1; BALLAST_BYTES]);
+    while !bytes.is_empty() {
+        if file.write_all(&bytes).is_err() {
+            bytes.truncate(bytes.len() / 2);
+        }
     }
 }
 

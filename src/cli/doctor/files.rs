@@ -84,7 +84,9 @@ pub(super) fn check_data_directory(path: &Path, is_needed: bool, salvages: bool)
             let description = format!("{} cannot be written: {error}", existing_path.display());
             let fix = match examined {
                 // Do not suggest taking over the existing ancestor, which may belong to another user.
-                Examined::Absent => format!("make {name} and give it to the node's account"),
+                Examined::Absent if error.kind() != io::ErrorKind::StorageFull => {
+                    format!("make {name} and give it to the node's account")
+                }
                 _ => writability_fix(&error, existing_path),
             };
             let fix = format!("{fix}, or choose another one with --data");
@@ -160,6 +162,9 @@ fn writability_fix(error: &io::Error, path: &Path) -> String {
     match error.kind() {
         io::ErrorKind::ReadOnlyFilesystem => {
             format!("mount the disk of {} for writing", path.display())
+        }
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            advice::more_inodes(path).unwrap_or_else(|| "free some space".to_owned())
         }
         _ => advice::change_owner(path),
     }

@@ -87,7 +87,7 @@ pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
         let is_idle = !is_early && !was_early && new_record_count <= IDLE_RECORDS_MAX;
         let is_long = durable.is_journal_long(is_idle);
         drop(replica);
-        if journal.space().needs_probe() {
+        if journal.space().plan_probe(Instant::now()) {
             let journal = journal.unguarded();
             task::spawn_blocking(move || journal.space().probe()).await;
         }

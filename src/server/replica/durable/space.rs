@@ -14,6 +14,7 @@ use crate::protocol::state::{DiskUse, SMALL_WRITE_BYTES, STRONG_COPIES};
 use crate::protocol::wire::outcome::Failure;
 use crate::server::replica::{Guarded, Replica};
 use crate::storage::Estimate;
+use crate::system::advice;
 
 /// The overhead of a cell on disk, beyond its key and value, with one dot in its causal context.
 const CELL_BYTES_EXTRA: usize = 24;
@@ -69,6 +70,9 @@ impl Durable {
 
     /// Returns what ends a lack of space. `deletes` is the advice to delete keys, if that is possible.
     pub(super) fn space_advice(&self, deletes: Option<&str>) -> String {
+        if let Some(advice) = advice::more_inodes(self.journal.directory().path()) {
+            return advice;
+        }
         let (space, directory) = (self.journal.space(), self.journal.directory().path().display());
         let budget = space.budget();
         let more_space = if space.has_quota() {
