@@ -15,13 +15,11 @@ use crate::common::needs::{privileged, tool};
 use crate::common::{
     Client, HungDisk, Launch, NodeProcess, PATIENCE, Reply, eventually, finish, quorumor,
 };
+use crate::harness::Setup;
 
 /// What a node that does not sync was told of so long ago is with the system, however busy the machine
 /// is: a hundred times of what the manual names.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(1);
-
-/// An answer that takes so long is held back.
-const HELD_BACK: Duration = Duration::from_secs(10);
 
 /// Writes numbered keys one after the other until the node is gone; answers when each was acknowledged.
 fn write_until_gone(door: SocketAddr, writer: usize, begun: &AtomicBool) -> Vec<Instant> {
@@ -210,10 +208,35 @@ fn a_stalled_disk_refuses_all_writes() {
         assert!(matches!(&reply, Reply::Error(text) if text.starts_with("MISCONF")), "{reply:?}");
     }
     assert_eq!(node.ask(&["GET", "before"]).text(), "yes");
+    assert!(first.reply().expect("a reply in time").text().starts_with("UNKNOWN"));
     drop(hung);
-    assert_eq!(first.reply().expect("the reply that was held back").text(), "OK");
-    assert_eq!(node.ask(&["DEL", "before"]), Reply::Integer(1));
+    eventually("a write", || (node.ask(&["DEL", "before"]) == Reply::Integer(1)).then_some(()));
 }
+
+/// `MISCONF` would tell the client that it may repeat the increment, and 0 that the key is gone for good.
+fn no_reply_relies_on_a_write_that_the_disk_lacks(setup: Setup) {
+    let fleet = setup.start(1, &[]);
+    let node = &fleet.nodes[0];
+    assert_eq!(node.ask(&["SET", "doomed", "yes"]).text(), "OK");
+    let (hung, mut clients) = (HungDisk::of(node), [(); 3].map(|()| node.client()));
+    clients[0].send(b"INCR n\r\nECHO next\r\n");
+    clients[1].send(b"DEL doomed\r\n");
+    if !setup.is_strong {
+        eventually("the delete", || (node.ask(&["GET", "doomed"]) == Reply::Nothing).then_some(()));
+    }
+    clients[2].send(b"DEL doomed\r\n");
+    let replies = clients.each_mut().map(|client| client.reply().expect("a reply"));
+    let has_code =
+        |reply: &Reply, code| matches!(reply, Reply::Error(text) if text.starts_with(code));
+    assert!(has_code(&replies[0], "UNKNOWN"), "{replies:?}");
+    assert!(replies.iter().all(|it| matches!(it, Reply::Error(_))), "{replies:?}");
+    assert_eq!(clients[0].reply().expect("a reply").text(), "next");
+    drop(hung);
+    eventually("a write", || (node.ask(&["DEL", "missing"]) == Reply::Integer(0)).then_some(()));
+    assert_eq!(node.ask(&["INCR", "n"]), Reply::Integer(2));
+}
+
+everywhere!(no_reply_relies_on_a_write_that_the_disk_lacks);
 
 /// Every shard keeps a majority, so that all writes at all nodes succeed.
 fn other_replicas_take_a_stalled_disk_s_writes(mode: &str) {
@@ -262,25 +285,24 @@ fn interval_keeps_a_beginning() {
     assert!(fates.iter().all(|fate| fate.settled > 0), "too few writes to judge: {fates:?}");
 }
 
-/// Where the disk hangs, writes are acknowledged for some seconds more and then held back, so that no more than
+/// Where the disk hangs, writes are acknowledged for some seconds more and then no longer, so that no more than
 /// these can be lost; reads go on, and when the disk is back so do writes.
 #[test]
 fn interval_waits_for_a_disk_that_hangs() {
     let node = NodeProcess::start_with("hung", &[], &["--durability", "interval"]);
     assert_eq!(node.ask(&["SET", "before", "yes"]), Reply::Simple("OK".into()));
     let hung = HungDisk::of(&node);
-    let mut writer = Client::connect_within(node.resp, HELD_BACK).expect("an open door");
+    let mut writer = node.client();
     let began = Instant::now();
     let mut told = Duration::ZERO;
-    while writer.try_ask(&["SET", "during", "yes"]).is_ok() {
+    while writer.ask(&["SET", "during", "yes"]).text() == "OK" {
         told = began.elapsed();
         assert!(told < PATIENCE, "writes are acknowledged that no disk has");
     }
     println!("the last write was acknowledged {told:?} after the disk had hung");
     assert_eq!(node.ask(&["GET", "before"]), Reply::Bulk("yes".into()));
     drop(hung);
-    assert_eq!(writer.reply().expect("the answer that was held back"), Reply::Simple("OK".into()));
-    assert_eq!(writer.ask(&["SET", "after", "yes"]), Reply::Simple("OK".into()));
+    eventually("a write", || (writer.ask(&["SET", "after", "yes"]).text() == "OK").then_some(()));
 }
 
 /// A node that always syncs, under strace.

@@ -43,6 +43,7 @@ const SERVER: &[&str] = &[
 const RESP: &[&str] = &[
     // Requests and replies.
     "buffers",
+    "read_ahead",
     "parse",
     "reply",
     "alternatives",

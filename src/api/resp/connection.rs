@@ -24,7 +24,8 @@ use super::buffers::{BUFFER_BYTES, Buffers};
 use super::clients::ClientHandle;
 use super::completions::{ConnectionId, Found};
 use super::outgoing::{Outgoing, OutputCursor, Sent};
-use super::parse::Requests;
+use super::parse::{Requests, Trust};
+use super::read_ahead::ReadAhead;
 use super::reply::{Protocol, Replies};
 use super::retry::PipelineRemainder;
 use super::session::{Pause, REPLIES_BYTES_MAX, Session, Wait};
@@ -54,6 +55,9 @@ const OUTPUT_SOFT_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long a client may read none of its replies before it is disconnected: long enough for a laptop to change
 /// networks, but finite so that its buffers are freed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How often a client whose input finds no room to be read ahead is checked again.
+const READ_AHEAD_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How many reply buffers are pooled: one for each connection that a tick serves, and as many again for connections
 /// whose replies wait at a barrier. That is 16 MiB at most, and about 1% of that in practice.
@@ -111,6 +115,7 @@ pub(super) struct Connection {
     pub(super) handle: Arc<ClientHandle>,
     session: Session,
     requests: Requests,
+    read_ahead: ReadAhead,
     pub(super) outgoing: Outgoing,
     state: ConnectionState,
     /// Whether the socket may have something to read.
@@ -160,6 +165,7 @@ impl Connection {
             session: Session::new(shared, Arc::clone(&handle), connection_id),
             handle,
             requests: Requests::new(shared.settings().bulk_bytes_max),
+            read_ahead: ReadAhead::new(Arc::clone(&shared.read_ahead_bytes)),
             outgoing: Outgoing::default(),
             state: ConnectionState::Read,
             // Start as readable, in case requests arrived before the socket was registered.
@@ -196,7 +202,19 @@ impl Connection {
         if has_hung_up {
             self.handle.mark_hung_up();
         }
-        self.is_ready()
+        self.is_ready() || self.needs_read_ahead()
+    }
+
+    /// Whether the client may be stuck in sending: its socket has input, and takes no more replies.
+    pub(super) fn needs_read_ahead(&self) -> bool {
+        self.write_blocked_since.is_some()
+            && self.is_readable
+            && !self.has_hung_up
+            && self.session.trust() == Trust::Authenticated
+    }
+
+    fn may_read_ahead(&self, shared: &Shared) -> bool {
+        self.needs_read_ahead() && self.read_ahead.has_room(shared.read_ahead_bytes_max())
     }
 
     /// Whether the connection has input to read or execute, and no pending replies prevent that.
@@ -204,7 +222,8 @@ impl Connection {
         match self.state {
             ConnectionState::Read => {
                 let has_deferred = self.outgoing.has_deferred();
-                self.is_readable && !has_deferred && self.outgoing.has_room(REPLIES_BYTES_MAX)
+                let has_input = self.is_readable || !self.read_ahead.is_empty();
+                has_input && !has_deferred && self.outgoing.has_room(REPLIES_BYTES_MAX)
             }
             ConnectionState::Execute => self.outgoing.is_empty(),
             ConnectionState::Linger(_) => self.is_readable,
@@ -231,15 +250,19 @@ impl Connection {
     ///
     /// # Errors
     /// The connection has failed and must be dropped.
-    pub(super) fn read(&mut self, read_buffers: &Buffers) -> io::Result<bool> {
+    pub(super) fn read(&mut self, shared: &Shared) -> io::Result<bool> {
+        let read_buffers = &shared.read_buffers;
         match self.state {
             _ if self.handle.is_closing() => return Ok(false),
+            _ if self.may_read_ahead(shared) => {
+                return self.read_ahead(read_buffers).map(|()| false);
+            }
+            _ if !self.is_ready() => return Ok(false),
             ConnectionState::Execute => return Ok(true),
             ConnectionState::Linger(remaining) => {
                 self.linger(remaining, read_buffers)?;
                 return Ok(false);
             }
-            _ if !self.is_ready() => return Ok(false),
             _ => {}
         }
         let space = match self.requests.space(read_buffers) {
@@ -250,33 +273,35 @@ impl Connection {
                 return Ok(false);
             }
         };
-        let capacity = space.len();
-        let read_result = match &mut self.tls {
-            None => self.handle.stream().read(space),
-            Some(tls) => tls.read(self.handle.stream(), space),
+        let count = if self.read_ahead.is_empty() {
+            let (count, has_more) = receive(&self.handle, self.tls.as_deref_mut(), space)?;
+            // After a hang-up, the end of the input is still to be read.
+            self.is_readable = has_more || self.has_hung_up && count.is_some();
+            count
+        } else {
+            Some(self.read_ahead.read(space)?)
         };
-        match read_result {
-            Ok(0) => {
-                self.state = ConnectionState::InputEnded;
-                Ok(false)
-            }
-            Ok(count) => {
-                self.requests.filled(count);
-                // The poll is edge-triggered: it reports new data, but does not repeat an event. So stay readable if
-                // this read may have left data in the socket, or if the end of the input is still to be read.
-                let may_have_left_data = count == capacity || crate::system::READS_UNTIL_BLOCKED;
-                let has_more =
-                    self.tls.as_ref().map_or(may_have_left_data, |tls| !tls.is_drained());
-                self.is_readable = has_more || self.has_hung_up;
-                Ok(true)
-            }
-            Err(error) if error.kind() == ErrorKind::Interrupted => Ok(false),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                self.is_readable = false;
-                Ok(false)
-            }
-            Err(error) => Err(error),
+        match count {
+            Some(0) => self.state = ConnectionState::InputEnded,
+            Some(count) => self.requests.filled(count),
+            None => {}
         }
+        Ok(count > Some(0))
+    }
+
+    /// Reads from the socket once, and keeps the input for later.
+    fn read_ahead(&mut self, read_buffers: &Buffers) -> io::Result<()> {
+        let mut buffer = read_buffers.take();
+        buffer.resize(BUFFER_BYTES, 0);
+        let (count, has_more) = receive(&self.handle, self.tls.as_deref_mut(), &mut buffer)?;
+        self.has_hung_up = count == Some(0);
+        self.is_readable = has_more || self.has_hung_up;
+        // A client that is still sending its pipeline is not stuck.
+        if self.read_ahead.push(&buffer[..count.unwrap_or(0)]) {
+            self.write_blocked_since = Some(Instant::now());
+        }
+        read_buffers.give_back(buffer);
+        Ok(())
     }
 
     /// Reads and discards input, so that the last reply is not lost (see `LINGER_BYTES_MAX`). `remaining` is how many
@@ -363,13 +388,9 @@ impl Connection {
     /// If this tick's requests may have written, delays their replies until the journal is durable up to `position`.
     /// Call it with the position that `Batch::finish` returns. Returns whether replies are delayed.
     pub(super) fn delay_until_durable(&mut self, position: Option<Position>) -> bool {
-        match (self.replies_start.take(), position) {
-            (Some(replies_start), Some(position)) => {
-                self.outgoing.add_sync_barrier(replies_start, position);
-                true
-            }
-            _ => false,
-        }
+        let Some(replies_start) = self.replies_start.take() else { return false };
+        self.outgoing.add_sync_barrier(replies_start, position);
+        position.is_some()
     }
 
     /// Starts timing the commands of the current tick. Call it after [`Connection::delay_until_durable`].
@@ -409,9 +430,10 @@ impl Connection {
         write_deadline.into_iter().chain(soft_deadline).min().filter(|_| !self.handle.is_closing())
     }
 
-    /// Returns the earlier of the state's deadline and the output's.
+    /// Returns when the connection next needs attention without an event.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.deadline.into_iter().chain(self.output_deadline()).min()
+        let retry_at = self.needs_read_ahead().then(|| Instant::now() + READ_AHEAD_RETRY_INTERVAL);
+        [self.deadline, self.output_deadline(), retry_at].into_iter().flatten().min()
     }
 
     /// Writes the reply to a finished replication wait.
@@ -495,7 +517,7 @@ impl Connection {
             self.over_soft_limit_since = None;
         }
         if self.write_blocked_since.is_some() {
-            return NextAction::Idle;
+            return if self.may_read_ahead(shared) { NextAction::Serve } else { NextAction::Idle };
         }
         let is_all_sent = self.outgoing.is_empty();
         if is_all_sent {
@@ -561,7 +583,9 @@ impl Connection {
             self.tls.as_ref().is_some_and(|tls| !tls.is_drained())
                 || self.handle.stream().peek(&mut [0]).is_ok_and(|count| count > 0)
         };
-        self.requests.outstanding() > 0 || (self.is_readable && has_unread_input())
+        self.requests.outstanding() > 0
+            || !self.read_ahead.is_empty()
+            || (self.is_readable && has_unread_input())
     }
 
     /// Sends the replies before the first barrier, and flushes the TLS buffer.
@@ -619,5 +643,27 @@ impl Connection {
     pub(super) fn log_and_drop(&self, error: &io::Error) -> NextAction {
         log::debug!("client {}: {error}", self.handle.id());
         NextAction::Drop
+    }
+}
+
+/// Reads from a client's socket once. Returns the number of bytes unless none have arrived, and whether more may be
+/// waiting. The poll is edge-triggered, so it does not report again what a read has left in the socket.
+#[inline]
+fn receive(
+    handle: &ClientHandle,
+    tls: Option<&mut TlsSession>,
+    space: &mut [u8],
+) -> io::Result<(Option<usize>, bool)> {
+    let capacity = space.len();
+    let result = match tls {
+        None => (handle.stream().read(space))
+            .map(|count| (count, count == capacity || crate::system::READS_UNTIL_BLOCKED)),
+        Some(tls) => tls.read(handle.stream(), space).map(|count| (count, !tls.is_drained())),
+    };
+    match result {
+        Ok((count, has_more)) => Ok((Some(count), has_more)),
+        Err(error) if error.kind() == ErrorKind::Interrupted => Ok((None, true)),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok((None, false)),
+        Err(error) => Err(error),
     }
 }

@@ -28,6 +28,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use async_std::task::JoinHandle;
+use bytesize::ByteSize;
 use futures_lite::future;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Registry, Token as PollToken};
@@ -40,6 +41,7 @@ use super::loading::RETRY_INTERVAL;
 use super::session::Wait;
 use super::shared::Shared;
 use crate::net::{Cork, pressure};
+use crate::protocol::model::doubt::IN_DOUBT_TIMEOUT;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::requests::batch::Batch;
 use crate::server::requests::locks::{EventThread, OwnReplicas};
@@ -93,8 +95,8 @@ pub(super) struct EventLoop {
     ready_queue: VecDeque<usize>,
     /// The connections served in the current tick.
     tick_indexes: Vec<usize>,
-    /// The connections whose replies wait for a sync, ordered by journal position.
-    sync_waiters: VecDeque<(Position, ConnectionId)>,
+    /// The connections whose replies wait for a sync, oldest first, each with the time at which it gives up.
+    sync_waiters: VecDeque<(Position, ConnectionId, Instant)>,
     /// The connections whose next command waits for a shard's lock.
     lock_waiters: BTreeSet<usize>,
     /// The connections that have pub/sub or monitor messages to send.
@@ -161,6 +163,9 @@ impl EventLoop {
         if !self.timers.is_empty() || self.accept_retry_at.is_some() {
             self.handle_timers(Instant::now());
         }
+        if self.sync_deadline().is_some_and(|at| at <= Instant::now()) {
+            self.send_durable_replies();
+        }
         self.accept();
         self.serve();
         // Drain the completion queue again. In a partitioned cluster, this node's own replicas may have answered this
@@ -181,7 +186,7 @@ impl EventLoop {
         } else {
             let timer_at = self.timers.peek().map(|Reverse((at, ..))| *at);
             let deadlines = [timer_at, self.accept_retry_at, self.close_deadline, pushes_due_at];
-            let earliest = deadlines.into_iter().flatten().min();
+            let earliest = deadlines.into_iter().flatten().chain(self.sync_deadline()).min();
             earliest.map(|at| at.saturating_duration_since(Instant::now()))
         }
     }
@@ -279,27 +284,24 @@ impl EventLoop {
         Some(connection_id.index)
     }
 
-    /// Sends the replies in `sync_waiters` whose writes have become durable.
+    /// Returns when the oldest reply that waits for a sync gives up.
+    fn sync_deadline(&self) -> Option<Instant> {
+        self.sync_waiters.front().map(|(.., deadline)| *deadline)
+    }
+
+    /// Sends the replies in `sync_waiters` whose writes have become durable. A write gets `UNKNOWN` if the journal has
+    /// stopped, or its sync is overdue: a client that got nothing would send it again.
     fn send_durable_replies(&mut self) {
-        let durable_position = self.shared.node().home().durable_position();
-        while let Some((position, connection_id)) = self.sync_waiters.front().copied() {
-            if position > durable_position {
-                match self.shared.node().home().is_durable(position) {
-                    // The sync is still pending, and so is that of every later waiter.
-                    None => break,
-                    Some(Ok(())) => {}
-                    Some(Err(stopped)) => {
-                        // The journal has stopped, so the write may or may not be durable. Disconnect instead of
-                        // replying.
-                        if connection_by_id(&mut self.connections, connection_id).is_some() {
-                            log::warn!("closing a client whose write may be lost: {stopped}");
-                            self.drop_connection(connection_id.index);
-                        }
-                    }
-                }
-            }
+        while let Some((position, connection_id, deadline)) = self.sync_waiters.front().copied() {
+            let is_durable = match self.shared.node().home().is_durable(position) {
+                None if Instant::now() < deadline => break,
+                result => result.is_some_and(|it| it.is_ok()),
+            };
             self.sync_waiters.pop_front();
-            if connection_by_id(&mut self.connections, connection_id).is_some() {
+            if let Some(connection) = connection_by_id(&mut self.connections, connection_id) {
+                if !is_durable {
+                    connection.outgoing.give_up_sync(position);
+                }
                 self.advance(connection_id.index);
             }
         }
@@ -348,7 +350,9 @@ impl EventLoop {
             self.timers.pop();
             let id = ConnectionId { loop_index: self.shared.loop_index, index, client_id };
             let is_overdue = |it: &Connection| it.output_deadline().is_some_and(|at| at <= now);
-            if connection_by_id(&mut self.connections, id).is_some_and(|it| is_overdue(it)) {
+            if connection_by_id(&mut self.connections, id)
+                .is_some_and(|it| is_overdue(it) || it.needs_read_ahead())
+            {
                 // The poll reports a full socket as writable only once much of its buffer is free. So only a send
                 // shows whether a slow client has read anything.
                 self.advance(index);
@@ -358,7 +362,15 @@ impl EventLoop {
                 connection.timer_at = None;
             }
             if is_overdue(connection) {
-                log::warn!("disconnecting client {client_id}: it reads its output too slowly");
+                if connection.needs_read_ahead() {
+                    log::warn!(
+                        "disconnecting client {client_id}: it sends commands and reads no replies, and the {} that \
+                         all clients may send ahead are used up; send shorter pipelines",
+                        ByteSize(self.shared.read_ahead_bytes_max() as u64)
+                    );
+                } else {
+                    log::warn!("disconnecting client {client_id}: it reads its output too slowly");
+                }
                 self.drop_connection(index);
             } else if connection.deadline.is_none_or(|deadline| deadline > now) {
                 // The deadline has moved or ended since this timer was set.
@@ -423,7 +435,7 @@ impl EventLoop {
             let Some(connection) = connection_at(&mut self.connections, *index) else {
                 continue;
             };
-            match connection.read(&self.shared.read_buffers) {
+            match connection.read(&self.shared) {
                 Ok(has_input) => *has_requests = has_input,
                 Err(error) => {
                     connection.log_and_drop(&error);
@@ -490,7 +502,8 @@ impl EventLoop {
             if connection.delay_until_durable(sync_position)
                 && let Some(sync_position) = sync_position
             {
-                self.sync_waiters.push_back((sync_position, connection.id()));
+                let deadline = tick_began_at + IN_DOUBT_TIMEOUT;
+                self.sync_waiters.push_back((sync_position, connection.id(), deadline));
             }
             connection.start_timing(tick_began_at);
             self.advance(index);

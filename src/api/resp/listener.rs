@@ -171,7 +171,7 @@ fn create_loop_states(
 ) -> Vec<(Arc<Shared>, Arc<SharedEventLoop>)> {
     let (subscriptions, notify, clients, watch_channels) = Default::default();
     let outbox = Arc::<Outbox>::default();
-    let (slowlog, monitors, thresholds) = Default::default();
+    let (slowlog, monitors, thresholds, read_ahead_bytes) = Default::default();
     let read_buffers = Buffers::new();
     let shared_loop =
         |thread: &Arc<Thread>| Arc::new(SharedEventLoop::new(Arc::clone(&thread.completions)));
@@ -213,6 +213,7 @@ fn create_loop_states(
             notify_flags: Arc::clone(&notify),
             watch_channels: Arc::clone(&watch_channels),
             clients_max: Arc::clone(&clients_max),
+            read_ahead_bytes: Arc::clone(&read_ahead_bytes),
             command_rate: Arc::clone(&rate),
             blocked_clients: Arc::clone(&blocked_clients),
             slowlog: Arc::clone(&slowlog),

@@ -7,8 +7,9 @@
 //! These are the parts, lowest first. Each imports only parts before it, which `tests/tidy/parts.rs` enforces.
 //!
 //! 1. **Requests and replies.**
-//!    - [`buffers`] lends read buffers to the connections. [`parse`] decodes requests within size limits, and
-//!      [`reply`] encodes replies in either version of the protocol.
+//!    - [`buffers`] lends read buffers to the connections, and `read_ahead` keeps the input of a client that reads no
+//!      replies. [`parse`] decodes requests within size limits, and [`reply`] encodes replies in either version of the
+//!      protocol.
 //!    - `alternatives` has the advice for unsupported commands. [`command`] validates requests against the command
 //!      table, which [`describe`] reports to clients. `redact` hides passwords in recorded commands.
 //!    - `write_id` is the text by which `QUORUMOR.*` commands identify a write.
@@ -75,6 +76,7 @@ mod pubsub_query;
 #[cfg(test)]
 mod random_tests;
 mod rate;
+mod read_ahead;
 mod recorder;
 mod redact;
 pub mod reply;

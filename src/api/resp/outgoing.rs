@@ -8,9 +8,9 @@
 use std::collections::VecDeque;
 use std::io::{self, Write};
 
-use super::reply::{DeferredReply, Replies};
+use super::reply::{Acknowledgements, DeferredReply, Replies};
 use super::retry::{PipelineRemainder, RetryGuard};
-use crate::protocol::wire::outcome::{Outcome, Token};
+use crate::protocol::wire::outcome::{Outcome, Refusal, Token};
 use crate::storage::Position;
 
 /// With this many barriers, no more of the client's requests are executed.
@@ -32,8 +32,8 @@ struct ReplyBarrier {
 
 #[derive(Debug)]
 enum BarrierState {
-    /// Waits until the journal is durable up to this position.
-    AwaitingSync(Position),
+    /// Waits until the journal is durable up to this position. The acknowledgements' offsets count from the barrier.
+    AwaitingSync(Position, Acknowledgements),
     /// Waits for the shard's outcome.
     AwaitingOutcome(DeferredReply),
     /// The outcome has arrived, and this is its encoded reply.
@@ -91,11 +91,41 @@ impl Outgoing {
         self.retry_guard.filter(&mut self.released, has_effect, remainder);
     }
 
-    /// Delays the replies written since `cursor` until the journal is durable up to `position`.
-    pub(super) fn add_sync_barrier(&mut self, cursor: OutputCursor, position: Position) {
-        let barrier =
-            ReplyBarrier { offset: cursor.offset, state: BarrierState::AwaitingSync(position) };
+    /// Delays the replies written since `cursor` until the journal is durable up to `position`, if there is one.
+    #[inline]
+    pub(super) fn add_sync_barrier(&mut self, cursor: OutputCursor, position: Option<Position>) {
+        let mut acknowledgements = self.unreleased.take_acknowledgements();
+        let Some(position) = position else { return };
+        for (run, _) in &mut acknowledgements {
+            *run = run.start - cursor.offset..run.end - cursor.offset;
+        }
+        let state = BarrierState::AwaitingSync(position, acknowledgements);
+        let barrier = ReplyBarrier { offset: cursor.offset, state };
         self.barriers.insert(cursor.barrier_index.min(self.barriers.len()), barrier);
+    }
+
+    /// Ends the first barrier that waits for `position`, and replaces its acknowledgements with `UNKNOWN`.
+    pub(super) fn give_up_sync(&mut self, position: Position) {
+        let mut later = self.barriers.make_contiguous().iter_mut();
+        let found = later.find_map(|barrier| match &mut barrier.state {
+            BarrierState::AwaitingSync(awaited, runs) if *awaited == position => {
+                let runs = std::mem::take(runs);
+                barrier.state = BarrierState::Answered(Vec::new());
+                Some((barrier.offset, runs))
+            }
+            _ => None,
+        });
+        let Some((offset, runs)) = found else { return };
+        let (later, mut unknown) = (later.into_slice(), Replies::default());
+        Outcome::failed(Refusal::Unknown).write(&mut unknown);
+        for (run, count) in runs.into_iter().rev() {
+            let (run, errors) =
+                (offset + run.start..offset + run.end, unknown.as_bytes().repeat(count));
+            for barrier in later.iter_mut().filter(|it| it.offset >= run.end) {
+                barrier.offset = barrier.offset - run.len() + errors.len();
+            }
+            self.unreleased.replace(run, &errors);
+        }
     }
 
     /// Fills in a deferred reply with its outcome. Returns the encoded reply, or nothing if no reply awaits this token.
@@ -139,7 +169,9 @@ impl Outgoing {
         let barrier_count = self.barriers.len() + std::mem::take(&mut self.answered_count);
         while let Some(barrier) = self.barriers.front_mut() {
             let reply = match &mut barrier.state {
-                BarrierState::AwaitingSync(position) if *position <= durable_position => Vec::new(),
+                BarrierState::AwaitingSync(position, _) if *position <= durable_position => {
+                    Vec::new()
+                }
                 BarrierState::Answered(bytes) => std::mem::take(bytes),
                 _ => break,
             };
@@ -329,7 +361,7 @@ mod tests {
         replies.defer(Token(2), write_outcome);
         replies.simple("c");
         outgoing.add_deferred_barriers(|token| awaited.push(token));
-        outgoing.add_sync_barrier(cursor, Position(7));
+        outgoing.add_sync_barrier(cursor, Some(Position(7)));
         assert_eq!(awaited, [Token(1), Token(2)]);
         assert_eq!(release_and_send(&mut outgoing, 6), "+a\r\n");
         outgoing.fill_deferred(Token(2), count_outcome(0), &mut Vec::new());
@@ -346,6 +378,34 @@ mod tests {
         assert!(outgoing.is_empty());
     }
 
+    #[test]
+    fn only_the_acknowledgements_of_an_overdue_sync_become_unknown() {
+        let (mut outgoing, mut buffers) = (Outgoing::default(), Vec::new());
+        for (position, tick) in [(1, "r w w d w r e"), (2, "w r"), (3, "w")] {
+            let cursor = outgoing.cursor();
+            let replies = outgoing.replies(&mut buffers);
+            for reply in tick.split(' ') {
+                let start = replies.len();
+                match reply {
+                    "d" => replies.defer(Token(1), write_outcome),
+                    "e" => replies.error(reply),
+                    _ => replies.simple(reply),
+                }
+                if reply != "r" {
+                    replies.mark_acknowledgement(start);
+                }
+            }
+            outgoing.add_deferred_barriers(drop);
+            outgoing.add_sync_barrier(cursor, Some(Position(position)));
+        }
+        outgoing.give_up_sync(Position(1));
+        outgoing.give_up_sync(Position(2));
+        outgoing.fill_deferred(Token(1), count_outcome(7), &mut buffers);
+        let sent = release_and_send(&mut outgoing, 0).replace(&Refusal::Unknown.to_string(), "?");
+        assert_eq!(sent.replace("\r\n", " "), "+r -? -? :7 -? +r -e -? +r ");
+        assert_eq!(release_and_send(&mut outgoing, 3), "+w\r\n");
+    }
+
     /// Each reply waits for a sync that lags three replies behind, so there is always a barrier. The buffer of
     /// unreleased replies must still stay small, and lose no bytes.
     #[test]
@@ -356,7 +416,7 @@ mod tests {
             let text = "x".repeat(500);
             let cursor = outgoing.cursor();
             outgoing.replies(&mut buffers).simple(&text);
-            outgoing.add_sync_barrier(cursor, Position(number));
+            outgoing.add_sync_barrier(cursor, Some(Position(number)));
             expected += &format!("+{text}\r\n");
             if number >= 3 {
                 received += &release_and_send(&mut outgoing, number - 3);

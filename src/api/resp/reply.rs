@@ -7,9 +7,13 @@
 //! An aggregate is written as a header followed by its elements: `map(2)` must be followed by two keys and two values.
 //! Nothing enforces that count, except each command's tests. The replies to a connection's pipeline accumulate here, so
 //! that they can be sent in one write. A *deferred* reply, whose outcome the shard delivers later, reserves its
-//! position with `Replies::defer` or `Replies::defer`.
+//! position with `Replies::defer`.
 //!
 //! Source: the RESP3 specification (antirez, 2018) and Redis 7's `networking.c` (`addReply…`).
+
+use std::ops::Range;
+
+use smallvec::SmallVec;
 
 use crate::protocol::command::operation::{Answer, score};
 use crate::protocol::wire::outcome::{Outcome, Token};
@@ -33,7 +37,11 @@ pub struct Replies {
     bytes: Vec<u8>,
     protocol: Protocol,
     deferred: Vec<DeferredReply>,
+    acknowledgements: Acknowledgements,
 }
+
+/// The replies that tell a client that its write has succeeded, as runs: each has its bytes, and its number of replies.
+pub(super) type Acknowledgements = SmallVec<[(Range<usize>, usize); 1]>;
 
 /// Encodes a deferred reply from its outcome.
 type EncodeDeferred = Box<dyn FnOnce(Outcome, &mut Replies) + Send>;
@@ -54,7 +62,7 @@ impl DeferredReply {
     /// Encodes the reply at the end of `buffer`, unless it is suppressed. Returns the added bytes.
     pub(super) fn encode(self, outcome: Outcome, buffer: &mut Vec<u8>) -> &[u8] {
         let (start, bytes) = (buffer.len(), std::mem::take(buffer));
-        let mut replies = Replies { bytes, protocol: self.protocol, deferred: Vec::new() };
+        let mut replies = Replies { bytes, protocol: self.protocol, ..Replies::default() };
         // Run the callback even for a suppressed reply, because it may have side effects.
         (self.encode)(outcome, &mut replies);
         *buffer = replies.bytes;
@@ -75,7 +83,7 @@ impl Replies {
     /// Creates an empty reply buffer that reuses the allocation of `buffer`.
     pub fn new(mut buffer: Vec<u8>, protocol: Protocol) -> Self {
         buffer.clear();
-        Self { bytes: buffer, protocol, deferred: Vec::new() }
+        Self { bytes: buffer, protocol, ..Self::default() }
     }
 
     /// Reserves the position of a deferred reply to the request with this token. `encode` writes the reply once the
@@ -93,6 +101,32 @@ impl Replies {
     /// Drains the deferred replies, in order.
     pub(super) fn take_deferred(&mut self) -> impl Iterator<Item = DeferredReply> + '_ {
         self.deferred.drain(..)
+    }
+
+    /// Notes that the bytes from `start` on are the reply to a write, unless that is deferred, suppressed or an error.
+    #[inline]
+    pub(super) fn mark_acknowledgement(&mut self, start: usize) {
+        if self.bytes.get(start).is_none_or(|first| *first == b'-') {
+            return;
+        }
+        let follows_deferred = self.deferred.last().is_some_and(|it| it.offset == start);
+        match self.acknowledgements.last_mut() {
+            Some((run, count)) if run.end == start && !follows_deferred => {
+                (run.end, *count) = (self.bytes.len(), *count + 1);
+            }
+            _ => self.acknowledgements.push((start..self.bytes.len(), 1)),
+        }
+    }
+
+    /// Takes the marks that were made since the last call.
+    #[inline]
+    pub(super) fn take_acknowledgements(&mut self) -> Acknowledgements {
+        std::mem::take(&mut self.acknowledgements)
+    }
+
+    /// Replaces a range of the written bytes.
+    pub(super) fn replace(&mut self, range: Range<usize>, replacement: &[u8]) {
+        self.bytes.splice(range, replacement.iter().copied());
     }
 
     /// Returns the protocol version in which replies are encoded.

@@ -62,6 +62,8 @@ pub struct Shared {
     pub(super) notify_flags: Arc<NotifyFlags>,
     pub(super) watch_channels: WatchChannels,
     pub(super) clients_max: Arc<AtomicUsize>,
+    /// The memory of all connections' `ReadAhead`.
+    pub(super) read_ahead_bytes: Arc<AtomicUsize>,
     /// For `INFO`.
     pub(super) command_rate: Arc<Rate>,
     /// The clients that are blocked in `BLPOP` and similar commands.
@@ -142,6 +144,11 @@ impl Shared {
     /// Returns the limit on connected clients, capped by the limit on open files.
     pub(crate) fn clients_max(&self) -> usize {
         self.clients_max.load(Ordering::Relaxed).min(crate::system::client_files())
+    }
+
+    /// Returns the limit on `read_ahead_bytes`.
+    pub(super) fn read_ahead_bytes_max(&self) -> usize {
+        super::read_ahead::bytes_max(self.node.host().memory.limit())
     }
 
     /// Sets the limit on connected clients. Existing connections stay open.

@@ -504,13 +504,14 @@ fn fragmented_and_pipelined_requests_are_answered_in_order() {
     writing.join().unwrap();
 }
 
-/// A client that never reads neither delays others nor fills memory, because the listener stops reading from it while
-/// its replies are unsent.
+/// A client that never reads neither delays others nor fills memory, because the listener executes nothing more while
+/// its replies are unsent, and reads ahead only a share of the memory limit.
 #[test]
 fn a_client_that_never_reads_gets_backpressure() {
     let listener = start_listener(Settings::default());
     let value = "v".repeat(1 << 20);
     let mut non_reader = Client::connect(&listener);
+    non_reader.check("CONFIG SET maxmemory 100mb", "+OK\r\n");
     non_reader
         .check(&format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}", value.len()), "+OK\r\n");
     // Request far more data than both socket buffers hold, and keep sending until the kernel accepts no more.

@@ -1,5 +1,5 @@
-//! The deadline for replying `UNKNOWN` to a write that is *in doubt*: it was proposed, forwarded or routed, and has no
-//! outcome yet.
+//! The deadline for replying `UNKNOWN` to a write that is *in doubt*: it was proposed, forwarded or routed and has no
+//! outcome yet, or it waits for the disk.
 //!
 //! Common clients give up after 5 s and silently repeat the command, which may then be applied twice. So the reply must
 //! come sooner, counted from when the write reached the node that its client is connected to. Callers extend the
@@ -14,7 +14,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time until a write is answered with `UNKNOWN`. It leaves 500 ms of `CLIENT_TIMEOUT` for the node to notice the
 /// deadline, and for the reply to reach the client.
-const IN_DOUBT_TIMEOUT: Duration = Duration::from_millis(4_500);
+pub(crate) const IN_DOUBT_TIMEOUT: Duration = Duration::from_millis(4_500);
 
 /// The least time that a write gets to complete once it is sent, even if it has waited in a queue until its deadline.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);

@@ -53,15 +53,20 @@ pub enum Failure {
     /// This replica has not applied the forwarded write and will not, for example because it cannot propose it in its
     /// ticket's epoch. Another replica may have. This variant and the next two tell the `Route` that sent the write
     /// whether to retry it.
-    #[error("{}", Refusal::Busy)]
+    #[error(
+        "BUSY the replica that got the write could not propose it; nothing was changed, try again later"
+    )]
     TicketNotApplied,
     /// The ticket's epoch has ended, and no replica has applied the write. It is therefore safe to send it as a new
     /// write.
-    #[error("{}", Refusal::Busy)]
+    #[error("BUSY strong mode ended before the write was applied; nothing was changed, try again")]
     TicketExpired,
     /// The write's term has ended: it is below its node's cutoff, so the log never applies any copy of the write.
     /// Carries the node's current term, in which the `Route` can send the write again.
-    #[error("{}", Refusal::Busy)]
+    #[error(
+        "BUSY the log skipped the write, because its node was cut off or had given up an earlier one; nothing was \
+         changed, try again"
+    )]
     TermEnded(Term),
     /// Another failure, followed by advice for the operator.
     #[error("{0} {1}")]
@@ -159,9 +164,11 @@ pub enum Refusal {
         "SWITCHING the consistency mode is being switched; nothing was changed, try again later"
     )]
     Switching,
-    /// Too many requests are in flight, or the log has skipped the request, for example because its term had ended.
-    /// Nothing was changed.
-    #[error("BUSY too many requests are under way; nothing was changed, try again later")]
+    /// Too many requests are in flight, or the request would have overtaken an earlier one that has failed. Nothing was
+    /// changed.
+    #[error(
+        "BUSY too many requests are under way, or an earlier one has failed; nothing was changed, try again later"
+    )]
     Busy,
     /// The request exceeds the maximum size of a log entry. Nothing was changed.
     #[error("ERR too large: one request in strong mode is limited to 16 MiB")]

@@ -76,8 +76,7 @@ impl Relayed {
         }
     }
 
-    /// Converts a reply from a replica of `shard` back into an outcome. A call that came back unexecuted fails as
-    /// `Busy`.
+    /// Converts a reply from a replica of `shard` back into an outcome.
     pub(crate) fn into_outcome(self, shard: ShardId) -> Outcome {
         let (mut answer, written) = match self {
             Self::Executed { answer, written } => (answer, written),
@@ -85,9 +84,11 @@ impl Relayed {
             Self::Waited(why, wait) => {
                 return Outcome::failed(Failure::ShardWaitTimedOut(why, wait, shard));
             }
-            Self::Returned(_) | Self::TicketUnused | Self::TicketExpired | Self::Void(_) => {
-                return Outcome::failed(Refusal::Busy);
+            Self::Returned(_) | Self::TicketUnused => {
+                return Outcome::failed(Failure::TicketNotApplied);
             }
+            Self::TicketExpired => return Outcome::failed(Failure::TicketExpired),
+            Self::Void(term) => return Outcome::failed(Failure::TermEnded(term)),
         };
 
         // Unpack the pub/sub effects, if the answer carries any.

@@ -2,8 +2,9 @@
 //!
 //! A shard's records go to the journal before the rest of its output is processed. With [`Durability::Always`] a reply
 //! waits until the journal has synced its write. That also applies to a request that is executed late, for example
-//! after waiting for a mode switch. The connection keeps reading meanwhile. With `Durability::Interval` replies do not
-//! wait, unless the disk falls behind the clients (`lag`).
+//! after waiting for a mode switch. The connection keeps reading meanwhile. A write that changes nothing waits for the
+//! clients' writes before it, on which its reply may rest. With `Durability::Interval` replies do not wait, unless the
+//! disk falls behind the clients (`lag`). A reply whose sync fails or is overdue (`model::doubt`) is `UNKNOWN`.
 //!
 //! Peers' writes are synced at the regular interval. Pushes do not wait for a sync, so a peer may receive a write that
 //! this node then loses in a crash. That is safe: this node restarts under a new origin, so it does not reuse the
@@ -36,6 +37,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use async_io::Timer;
+use async_std::future::timeout;
 use event_listener::Event;
 use futures_lite::future;
 use parking_lot::RwLock;
@@ -44,6 +46,7 @@ use super::Replica;
 use crate::lock::Mutex;
 use crate::net::tick;
 use crate::protocol::model::config::Durability;
+use crate::protocol::model::doubt::IN_DOUBT_TIMEOUT;
 use crate::protocol::model::id::ShardId;
 use crate::protocol::model::share::Share;
 use crate::protocol::strong::is_consensus;
@@ -289,10 +292,11 @@ impl Replica {
         durable.journal.synced(durable.journal.appended()).await
     }
 
-    /// Waits until the journal is durable up to a position.
-    pub(crate) async fn wait_durable(&self, position: Position) -> Result<(), Stopped> {
-        let Some(durable) = &self.durable else { return Ok(()) };
-        future::poll_fn(|context| durable.poll_synced(position, context)).await
+    /// Waits for the sync of a client's write, if there is a `position`. Returns whether it came in time for the reply.
+    pub(crate) async fn await_sync(&self, position: Option<Position>) -> bool {
+        let Some((durable, position)) = self.durable.as_ref().zip(position) else { return true };
+        let synced = future::poll_fn(|context| durable.poll_synced(position, context));
+        matches!(timeout(IN_DOUBT_TIMEOUT, synced).await, Ok(Ok(())))
     }
 
     /// Returns the position up to which the journal is durable. Without a journal, every position counts as durable.

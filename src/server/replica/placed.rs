@@ -148,7 +148,8 @@ impl Replica {
             if awaits_snapshot {
                 self.after_next_snapshot(send);
             } else {
-                self.once_durable(position, send);
+                // The route that sent a request has its own deadline.
+                self.once_durable(position, None, send);
             }
         }
     }

@@ -27,7 +27,6 @@ use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::host::moment;
 use crate::server::host::pending::Mailbox;
 use crate::server::rpc::member::Holder;
-use crate::storage::Position;
 
 /// How long to wait for the shard's reply. It exceeds all of the shard's own timeouts.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -96,6 +95,21 @@ impl Agreement {
     }
 }
 
+/// Returns a task's outcome. Without an `immediate_outcome` from the shard, this waits for it at `mailbox`. Unless the
+/// batch `is_durable`, the outcome is unknown: its write is in memory, and peers may have it.
+pub(crate) async fn await_outcome(
+    immediate_outcome: Option<Outcome>,
+    is_durable: bool,
+    mailbox: Option<Mailbox<'_, Outcome>>,
+) -> Outcome {
+    let outcome = match (immediate_outcome, mailbox) {
+        // The shard eventually answers every request, unless the node is closed.
+        (None, Some(mailbox)) => mailbox.receive(mailbox.opened_at + REPLY_TIMEOUT).await,
+        (outcome, _) => outcome.filter(|it| is_durable || it.is_error()),
+    };
+    outcome.unwrap_or(Outcome::failed(Refusal::Unknown))
+}
+
 impl Replica {
     /// Executes an operation at this replica, in either mode.
     pub(crate) async fn execute(&self, operation: Operation<'_>) -> Outcome {
@@ -113,30 +127,7 @@ impl Replica {
             let mut guard = self.lock();
             (submit(&mut guard, mailbox.token), guard.finish())
         };
-        self.await_outcome(outcome, position, Some(mailbox)).await
-    }
-
-    /// Returns a task's outcome once the journal is durable up to `position`. Without an `immediate_outcome` from the
-    /// shard, this waits for the outcome at `mailbox`.
-    pub(crate) async fn await_outcome(
-        &self,
-        immediate_outcome: Option<Outcome>,
-        position: Option<Position>,
-        mailbox: Option<Mailbox<'_, Outcome>>,
-    ) -> Outcome {
-        let outcome = match (immediate_outcome, mailbox) {
-            // The shard eventually answers every request, unless the node is closed.
-            (None, Some(mailbox)) => mailbox.receive(mailbox.opened_at + REPLY_TIMEOUT).await,
-            (outcome, _) => outcome,
-        };
-        // If the sync fails, the outcome is unknown: the write is not durable, but it is in memory and peers may have
-        // it.
-        if let Some(position) = position
-            && self.wait_durable(position).await.is_err()
-        {
-            return Outcome::failed(Refusal::Unknown);
-        }
-        outcome.unwrap_or(Outcome::failed(Refusal::Unknown))
+        await_outcome(outcome, self.await_sync(position).await, Some(mailbox)).await
     }
 
     /// Switches the mode of this replica's shard.

@@ -281,7 +281,7 @@ impl<'a> Batch<'a> {
         new_token: impl FnOnce() -> Token,
     ) -> Result<Submitted, Busy> {
         self.locks.lock(local, client.is_brief).ok_or(Busy)?;
-        self.possible_writes += 1;
+        self.possible_writes += u64::from(task.step.is_write());
         let is_new_client = std::mem::replace(&mut self.last_client_id, client.id) != client.id;
         let (guard, moment) = self.lock_with_moment(local)?;
         // In a partitioned cluster, the route first tries the other replicas.
@@ -376,7 +376,6 @@ impl<'a> Batch<'a> {
 
     /// Waits for the home replica's lock, unless the batch already has it.
     pub(crate) fn lock_home(&mut self) -> &mut ShardGuard<'a> {
-        self.possible_writes += 1;
         self.locks.lock_blocking(self.replicas.home())
     }
 

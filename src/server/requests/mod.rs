@@ -26,6 +26,7 @@ use self::locks::OwnReplicas;
 use self::policy::ConditionalWrites;
 use super::placement::Router;
 use super::replica::Replica;
+use super::replica::queries::await_outcome;
 use crate::protocol::command::operation::{Expiry, Operation};
 use crate::protocol::command::task::Task;
 use crate::protocol::wire::outcome::Outcome;
@@ -100,8 +101,9 @@ impl Requests {
             (tasks.iter().map(submit).collect::<Vec<_>>(), batch.finish())
         };
         let mut outcomes = Vec::with_capacity(tasks.len());
+        let is_durable = self.home.await_sync(journal_position).await;
         for (outcome, mailbox) in submitted {
-            outcomes.push(self.home.await_outcome(outcome, journal_position, mailbox).await);
+            outcomes.push(await_outcome(outcome, is_durable, mailbox).await);
         }
         outcomes
     }

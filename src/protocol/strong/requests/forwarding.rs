@@ -350,8 +350,8 @@ impl Requests {
     pub(crate) fn send_outcomes_to_peers(&mut self, cx: &mut RequestContext<'_>) {
         // A write from the log is already durable at a majority. But a write that ran locally, in eventual mode, still
         // needs this node's sync before its reply.
-        let awaits_sync =
-            cx.output.append.awaited && cx.state.config().durability == Durability::Always;
+        let awaits_sync = (cx.output.append.awaited || cx.output.append.has_empty_write)
+            && cx.state.config().durability == Durability::Always;
         // Tell the sender which calls were returned for lack of space.
         if self.disk == Disk::LowSpace {
             for (_, outcome) in self.peer_outcomes.values_mut().flatten() {

@@ -8,10 +8,13 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use async_io::Timer;
+
 use super::lag::Lag;
 use super::{Durable, tag};
 use crate::lock::Mutex;
 use crate::protocol::model::config::Durability;
+use crate::protocol::model::doubt::IN_DOUBT_TIMEOUT;
 use crate::protocol::strong::Refusal;
 use crate::protocol::wire::boundary::{Input, Reply};
 use crate::protocol::wire::outcome::{Answered, Outcome, Token};
@@ -23,7 +26,7 @@ use crate::task;
 /// If the records of one output exceed this size, their buffer is moved into the journal instead of being copied.
 const LARGE_RECORDS_BYTES: usize = 1 << 20;
 
-/// Called with `true` once the journal is durable up to a position, or with `false` if it has stopped before that.
+/// Called with `true` once the journal is durable up to a position, or with `false` if it has stopped or is overdue.
 type Continuation = Box<dyn FnOnce(&Replica, bool) + Send>;
 
 /// One replica's work that waits for the journal.
@@ -32,8 +35,8 @@ pub(crate) struct Unsynced {
     appends: Mutex<AppendState>,
     /// Whether a thread is running a continuation.
     is_running_continuation: AtomicBool,
-    /// In the order of their positions.
-    continuations: Mutex<VecDeque<(Position, Continuation)>>,
+    /// Oldest first, each with the time at which it is overdue, if any.
+    continuations: Mutex<VecDeque<(Position, Option<Instant>, Continuation)>>,
 }
 
 /// The state of a replica's appends.
@@ -41,6 +44,8 @@ pub(crate) struct Unsynced {
 struct AppendState {
     /// The journal position of the last append.
     last_position: Position,
+    /// The position of the last append that a client's reply had to wait for.
+    last_awaited_position: Position,
     /// The sync tokens to return to the shard, each once its position is durable.
     sync_tokens: VecDeque<(Position, u64)>,
     lag: Lag,
@@ -88,9 +93,15 @@ impl Replica {
             if is_lagging {
                 journal.sync_now();
             }
-            wait_for = (always_waits || is_lagging).then_some(last_position);
+            if always_waits || is_lagging {
+                (wait_for, appends.last_awaited_position) = (Some(last_position), last_position);
+            }
         } else if append.awaited && journal.space().is_full() {
             wait_for = Some(journal.appended());
+        }
+        if append.has_empty_write && wait_for.is_none() {
+            let position = self.unsynced.appends.lock().last_awaited_position;
+            wait_for = (position > journal.durable()).then_some(position);
         }
         append.reuse();
         wait_for
@@ -139,8 +150,13 @@ impl Replica {
                 .for_each(|(token, outcome)| self.host.pending.deliver(token, outcome));
         };
         let (mut replies, mut outcomes) = (std::mem::take(replies), std::mem::take(outcomes));
-        self.once_durable(position, move |replica, is_durable| {
-            // After a failed sync the outcomes are unknown: the writes are not durable, but they are in memory and
+        let (deadline, weak) = (Instant::now() + IN_DOUBT_TIMEOUT, self.this.clone());
+        task::spawn(async move {
+            Timer::at(deadline).await;
+            weak.upgrade().inspect(|replica| replica.run_continuations());
+        });
+        self.once_durable(position, Some(deadline), move |replica, is_durable| {
+            // Without the sync the outcomes are unknown: the writes are not durable, but they are in memory and
             // peers may have them.
             if !is_durable {
                 replies
@@ -162,18 +178,19 @@ impl Replica {
     }
 
     /// Calls `continuation` with `true` once the journal is durable up to `position`, or with `false` once it cannot
-    /// become so.
+    /// become so or the `deadline` has passed.
     pub(crate) fn once_durable(
         &self,
         position: Position,
+        deadline: Option<Instant>,
         continuation: impl FnOnce(&Self, bool) + Send + 'static,
     ) {
-        self.unsynced.continuations.lock().push_back((position, Box::new(continuation)));
+        self.unsynced.continuations.lock().push_back((position, deadline, Box::new(continuation)));
         // The position may have become durable meanwhile.
         self.run_continuations();
     }
 
-    /// Runs the continuations whose positions are durable or have failed.
+    /// Runs the continuations whose positions are durable, have failed or are overdue.
     pub(crate) fn run_continuations(&self) {
         let Some(durable) = &self.durable else { return };
         loop {
@@ -183,15 +200,16 @@ impl Replica {
             if self.unsynced.is_running_continuation.load(Ordering::SeqCst) {
                 return;
             }
-            let first = continuations.front().map(|(position, _)| *position);
-            let Some(result) = first.and_then(|first| durable.journal.is_synced(first)) else {
-                return;
+            let Some((position, deadline, _)) = continuations.front() else { return };
+            let is_durable = match durable.journal.is_synced(*position) {
+                None if deadline.is_none_or(|it| Instant::now() < it) => return,
+                result => result.is_some_and(|it| it.is_ok()),
             };
             let front = continuations.pop_front();
             self.unsynced.is_running_continuation.store(true, Ordering::SeqCst);
             drop(continuations);
-            if let Some((_, continuation)) = front {
-                continuation(self, result.is_ok());
+            if let Some((.., continuation)) = front {
+                continuation(self, is_durable);
             }
             self.unsynced.is_running_continuation.store(false, Ordering::SeqCst);
         }
