@@ -310,9 +310,16 @@ fn check_outputs(options: &Options) -> Result<(), String> {
         created.map(drop).map_err(|error| format!("cannot write {}: {error}", path.display()))
     });
     // Look for clashes before the new files are removed, because `same_file` can resolve only existing paths.
-    let other_files = || [&options.json, &options.csv, &options.baseline].into_iter().flatten();
-    let clashing_html =
-        options.html.as_ref().filter(|html| other_files().any(|file| same_file(file, html)));
+    let outputs = [("--json", &options.json), ("--csv", &options.csv), ("--html", &options.html)];
+    // New results may replace the --baseline that they are compared with.
+    let earlier_files = |flag, index| {
+        let baseline = options.baseline.iter().filter(move |_| flag != "--json");
+        outputs.iter().take(index).filter_map(|(_, path)| path.as_ref()).chain(baseline)
+    };
+    let clash = outputs.iter().enumerate().find_map(|(index, (flag, path))| {
+        let path = path.as_ref().filter(|path| !is_stream(path))?;
+        earlier_files(*flag, index).any(|file| same_file(file, path)).then_some((flag, path))
+    });
     let export_tables =
         || export.iter().flat_map(|directory| Export::TABLES.map(|name| directory.join(name)));
     let clashing_with_export =
@@ -322,8 +329,8 @@ fn check_outputs(options: &Options) -> Result<(), String> {
     if let Some(path) = clashing_with_export {
         return Err(format!("--export also writes {}: choose another file", path.display()));
     }
-    writable.and(clashing_html.map_or(Ok(()), |html| {
-        Err(format!("--html {} is also used by another flag: choose another file", html.display()))
+    writable.and(clash.map_or(Ok(()), |(flag, path)| {
+        Err(format!("{flag} {} is also used by another flag: choose another file", path.display()))
     }))
 }
 

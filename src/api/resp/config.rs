@@ -15,6 +15,7 @@ use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
 use super::shared::{Shared, is_partitioned_node};
 use super::thresholds::{Threshold, parse_bounded, parse_memory};
 use crate::protocol::lifecycle::eviction::EvictionPolicy;
+use crate::protocol::model::config::Durability;
 use crate::protocol::model::database::DATABASES;
 use crate::protocol::model::glob;
 use crate::server::config::memory_limit;
@@ -41,9 +42,14 @@ fn readable_settings(shared: &Shared) -> Vec<(&'static str, String)> {
     let protected = if settings.protected { "yes" } else { "no" };
     let partitioned = if is_partitioned_node(shared) { "yes" } else { "no" };
     let memory_max = shared.node().host().memory.budget().limit;
+    let (appends, syncs) = match shared.node().durability() {
+        Durability::Always => ("yes", "always"),
+        Durability::Interval => ("yes", "everysec"),
+        Durability::None => ("no", "no"),
+    };
     let mut all = vec![
-        ("appendfsync", "no".to_owned()),
-        ("appendonly", "no".to_owned()),
+        ("appendfsync", syncs.to_owned()),
+        ("appendonly", appends.to_owned()),
         ("bind", shared.address().ip().to_string()),
         ("client-output-buffer-limit", OUTPUT_LIMITS.to_owned()),
         ("cluster-enabled", partitioned.to_owned()),

@@ -12,6 +12,8 @@ use super::clients::ClientHandle;
 use super::parse::Arguments;
 use super::shared::{Shared, is_partitioned_node};
 use crate::protocol::command::operation::Mode;
+use crate::protocol::model::config::Durability;
+use crate::server::replica::list::KeyCounts;
 use crate::server::{Node, Status};
 use crate::system;
 use crate::text::printable;
@@ -161,7 +163,7 @@ fn write_memory(lines: &mut Lines, shared: &Shared, status: &Status) {
 fn write_persistence(lines: &mut Lines, shared: &Shared) {
     // A partitioned node always reports 0, because it forwards requests while its own replicas catch up.
     lines.line("loading", u8::from(shared.node().router().state().is_behind()));
-    lines.line("aof_enabled", 0);
+    lines.line("aof_enabled", u8::from(shared.node().durability() != Durability::None));
 }
 
 fn write_stats(lines: &mut Lines, shared: &Shared, status: &Status) {
@@ -196,13 +198,14 @@ fn write_replication(lines: &mut Lines, status: &Status) {
 }
 
 fn write_keyspace(lines: &mut Lines, shared: &Shared) {
-    for (database, (keys, expiring)) in
+    for (database, KeyCounts { keys, expiring, ttl_milliseconds }) in
         shared.node().replicas().keys_by_database().into_iter().enumerate()
     {
         if keys > 0 {
+            let average_ttl = ttl_milliseconds / expiring.max(1) as u128;
             lines.line(
                 &format!("db{database}"),
-                format_args!("keys={keys},expires={expiring},avg_ttl=0"),
+                format_args!("keys={keys},expires={expiring},avg_ttl={average_ttl}"),
             );
         }
     }

@@ -150,6 +150,14 @@ fn endpoints(args: &ImportArgs) -> Result<(Endpoint, Endpoint), Exit> {
             .map(std::ffi::OsString::into_encoded_bytes)
             .filter(|password| !password.is_empty()),
     };
+    if !args.source.contains("://") && is_redis_file(Path::new(&args.source)) {
+        return Err(usage(
+            "the source is a data file of Redis, which only Redis can read. Load it there with \
+             `redis-server --port 6390 --dir FOLDER --dbfilename FILE.rdb`, or with `--appendonly yes` for \
+             an AOF, and then run `quorumor import redis://127.0.0.1:6390`"
+                .to_owned(),
+        ));
+    }
     let source =
         Endpoint::new(Side::Source, &args.source, source_password, args.source_ca_file.as_deref())
             .map_err(usage)?;
@@ -251,4 +259,10 @@ fn import(
         server.find_gaps()?.into_iter().for_each(|gap| summary.record_gap(gap));
     }
     Ok(())
+}
+
+/// Whether a path has the extension of a snapshot or an append-only file of Redis.
+fn is_redis_file(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|it| it.eq_ignore_ascii_case("rdb") || it.eq_ignore_ascii_case("aof"))
 }

@@ -54,6 +54,8 @@ pub(super) struct Deadlines {
     buckets: BTreeMap<u64, TtlBucket>,
     /// The number of listed keys with a value, expired or not, by database.
     live_counts: [usize; DATABASE_INDEXES],
+    /// The sum of those keys' deadlines.
+    deadline_sums: [u128; DATABASE_INDEXES],
     /// The number of the last bucket that has expired at all members.
     watermark_bucket: u64,
     /// The hash sum of the buckets up to and including `watermark_bucket`.
@@ -89,6 +91,7 @@ impl Deadlines {
                 self.keys.remove(&(deadline, key_id));
             }
             self.live_counts[database.index()] -= usize::from(is_live);
+            self.deadline_sums[database.index()] -= u128::from(deadline * u64::from(is_live));
             let number = bucket_of(deadline);
             if let Some(bucket) = self.buckets.get_mut(&number) {
                 bucket.key_count -= 1;
@@ -107,6 +110,7 @@ impl Deadlines {
                 self.keys.insert((deadline, key_id), is_live.then_some(database));
             }
             self.live_counts[database.index()] += usize::from(is_live);
+            self.deadline_sums[database.index()] += u128::from(deadline * u64::from(is_live));
             let bucket = self.buckets.entry(bucket_of(deadline)).or_default();
             bucket.key_count += 1;
             bucket.live_counts[database.index()] += u32::from(is_live);
@@ -161,6 +165,18 @@ impl Deadlines {
             0 => (0, 0),
             live => (live, self.expired_count_in(Some(database), now)),
         }
+    }
+
+    /// Estimates the mean of the milliseconds that the unexpired keys of a database have left. Keys that have expired
+    /// but are still stored make it too low, because each counts as if it had expired at the end of its bucket.
+    pub(super) fn mean_ttl_in(&self, database: Database, now: WallTime) -> u128 {
+        let (live, expired) = self.count_in(database, now);
+        let overdue = self.buckets.range(..bucket_of(now.0)).map(|(number, bucket)| {
+            u128::from(now.0 - number * BUCKET_MILLISECONDS)
+                * u128::from(bucket.live_counts[database.index()])
+        });
+        let deadlines = self.deadline_sums[database.index()] + overdue.sum::<u128>();
+        deadlines.saturating_sub(u128::from(now.0) * live as u128) / (live - expired).max(1) as u128
     }
 
     /// Counts the keys that have a value but have expired at `now`, in the database `only` or else in all databases.

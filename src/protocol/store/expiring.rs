@@ -249,6 +249,11 @@ impl Store {
         Some((WallTime(deadline), self.key_by_id(key_id)?))
     }
 
+    /// Estimates the mean TTL of a database's keys, in milliseconds.
+    pub(crate) fn mean_ttl_in(&self, database: Database, now: WallTime) -> u128 {
+        self.indexes.deadlines.mean_ttl_in(database, now)
+    }
+
     /// Iterates over the TTL index in order of expiry, as (deadline, key ID) pairs. It starts at the pair `from`, and
     /// ends with the keys that expire at `until`.
     pub(in crate::protocol) fn expiring_from(

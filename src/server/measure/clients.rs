@@ -1,4 +1,4 @@
-//! Finds out whether a cluster has clients, before a comparison takes it out of strong mode.
+//! Finds out whether a cluster has clients, before a comparison or an operator takes it out of strong mode.
 //!
 //! Such clients rely on linearizability: in eventual mode, their counters would hand out ids twice. The coordinator asks
 //! every member twice, a second apart. A member has clients if it has an open Redis connection or a handle of the Rust
@@ -78,6 +78,21 @@ pub(super) async fn check_none(admin: &Admin, session: u64) -> Result<(), String
          member answers and has no clients. If they can do without strong mode, run `quorumor mode eventual` first",
         found.join("; ")
     ))
+}
+
+/// Says which clients a switch to eventual mode affects, if the members that answer have any.
+pub(in crate::server) async fn switch_caution(admin: &Admin) -> Option<String> {
+    // `Command::Clients` needs no session.
+    let reports = ask_members(admin, 0).await;
+    let count = |it: Clients| it.connections + usize::from(it.is_embedded);
+    let total: usize = reports.iter().filter_map(|it| it.clients).map(count).sum();
+    (total > 0).then(|| {
+        format!(
+            "The members have {}. In eventual mode, their locks, blocking pops and other conditional \
+             writes fail with NEEDSSTRONG, except at nodes with --conditional-writes local",
+            counted(total, "connected client")
+        )
+    })
 }
 
 /// A member's clients, or `None` if it has not answered.

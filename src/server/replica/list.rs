@@ -162,19 +162,30 @@ impl Replicas {
         })
     }
 
-    /// Returns, for each database, how many keys this node holds and how many of those have a TTL.
-    pub(crate) fn keys_by_database(&self) -> [(usize, usize); DATABASES] {
-        let (mut counts, wall) = ([(0, 0); DATABASES], wall());
+    /// Counts the keys that this node holds, by database.
+    pub(crate) fn keys_by_database(&self) -> [KeyCounts; DATABASES] {
+        let (mut counts, wall) = ([KeyCounts::default(); DATABASES], wall());
         for replica in self.data() {
             let guard = replica.lock();
-            for (database, (keys, expiring)) in Database::all().zip(&mut counts) {
-                let (replica_keys, replica_expiring) =
-                    guard.shard().store().key_counts_in(database, wall);
-                (*keys, *expiring) = (*keys + replica_keys, *expiring + replica_expiring);
+            let store = guard.shard().store();
+            for (database, counts) in Database::all().zip(&mut counts) {
+                let (keys, expiring) = store.key_counts_in(database, wall);
+                counts.keys += keys;
+                counts.expiring += expiring;
+                counts.ttl_milliseconds += store.mean_ttl_in(database, wall) * expiring as u128;
             }
         }
         counts
     }
+}
+
+/// The keys of one database.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct KeyCounts {
+    pub(crate) keys: usize,
+    /// How many of them have a TTL, and the sum of the time that those have left.
+    pub(crate) expiring: usize,
+    pub(crate) ttl_milliseconds: u128,
 }
 
 /// Turns one replica's change events on or off, and likewise its tracking of changed keys for mirrors.

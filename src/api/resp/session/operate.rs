@@ -7,13 +7,13 @@
 //! `Busy` means that another thread has locked the shard. Nothing was executed, and the command is retried.
 
 use super::{Session, SessionFlow};
-use crate::api::resp::command::{Command, Flags, Verb};
+use crate::api::resp::command::{Flags, Verb};
 use crate::api::resp::outbox::take_published;
 use crate::api::resp::reply::{Protocol, Replies};
 use crate::api::resp::shared::Shared;
 use crate::api::resp::{keys, scripts};
 use crate::protocol::command::context::Context;
-use crate::protocol::command::operation::{Keys, Mode, Operation, Text, When};
+use crate::protocol::command::operation::{Keys, Mode, Operation};
 use crate::protocol::command::parse::{Call, CommandError};
 use crate::protocol::command::script::Script;
 use crate::protocol::command::task::{Step, Task};
@@ -220,14 +220,13 @@ pub(super) fn parse_step<'a>(
     replies: &mut Replies,
 ) -> Option<Result<Step<'a>, CommandError>> {
     let Some(parsed) = call.step(batch.now, script) else {
-        replies.error(not_in_transaction_error(&display_name(call.command)));
+        replies.error(not_in_transaction_error(&call.name_with_option()));
         return None;
     };
     if let Ok(step) = &parsed
         && batch.requests.router.mode() == Mode::Eventual
-        && let Some(text) = step.refusal_text(context.decides_locally, || {
-            format!("'{}'", name_with_option(call.command, step))
-        })
+        && let Some(text) =
+            step.refusal_text(context.decides_locally, || format!("'{}'", call.name_with_option()))
     {
         replies.error(text);
         return None;
@@ -238,25 +237,4 @@ pub(super) fn parse_step<'a>(
 /// The error for a command that `MULTI` does not queue.
 pub(super) fn not_in_transaction_error(name: &str) -> String {
     format!("ERR '{name}' cannot be part of a transaction here: send it outside MULTI")
-}
-
-/// Names the command for a `NEEDSSTRONG` error, including the option that needs strong mode.
-fn name_with_option(command: &Command, step: &Step<'_>) -> String {
-    match step {
-        Step::Operation(Operation::Text(Text::Set { when: When::Absent, .. })) => {
-            "SET ... NX".to_owned()
-        }
-        Step::Operation(Operation::Text(Text::Set { when: When::Present, .. })) => {
-            "SET ... XX".to_owned()
-        }
-        Step::Operation(Operation::Text(Text::Set { get: true, .. })) if command.name == "set" => {
-            "SET ... GET".to_owned()
-        }
-        _ => display_name(command),
-    }
-}
-
-/// Formats a command's name for messages, as in `CLIENT KILL`.
-fn display_name(command: &Command) -> String {
-    command.name.to_ascii_uppercase().replace('|', " ")
 }

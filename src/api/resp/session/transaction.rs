@@ -243,7 +243,9 @@ impl Transaction {
         queue.bytes += request.bytes();
         if queue.bytes > WRITE_BYTES_MAX || queue.commands.len() >= BATCH_MAX {
             queue.is_aborted = true;
-            return replies.error("ERR the transaction is too large");
+            return replies.error(format!(
+                "ERR the transaction is too large: the limit is {BATCH_MAX} commands and {WRITE_BYTES_MAX} bytes"
+            ));
         }
         let is_accepted = match command.verb {
             Verb::Publish => pubsub::parse_publish(arguments, replies).is_some(),

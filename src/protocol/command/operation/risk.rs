@@ -31,6 +31,12 @@ impl Why {
                 (None, Some("INCRBY on one key per field, in a unit such as cents,"))
             }
             (Self::Count, "INCRBYFLOAT") => (None, Some("INCRBY in a unit such as cents")),
+            (_, "LREM") => (
+                Some(
+                    "removes only the first or last matches, and another peer's elements could come before them",
+                ),
+                Some("LREM with a count of 0"),
+            ),
             (_, "APPEND") => (REWRITES, Some("RPUSH to a list")),
             (_, "SETBIT" | "PFADD") => (REWRITES, Some("SADD to a set")),
             (_, "SETRANGE" | "BITFIELD" | "PFMERGE") => (REWRITES, None),

@@ -317,8 +317,10 @@ pub(in crate::protocol::command) fn write(
         return cx.put(key, Field::whole_key(), Content::Tombstone);
     }
     cx.put(key, Field::whole_key(), Content::from(value));
-    if let Some(deadline) = new_deadline.or(kept_deadline) {
+    if let Some(deadline) = new_deadline {
         cx.expire_new_key(key, deadline);
+    } else if let Some(deadline) = kept_deadline {
+        cx.keep_ttl_of_string(key, deadline);
     }
 }
 

@@ -53,6 +53,30 @@ impl<'a> Call<'_, 'a> {
         Ok(Self { command: find(arguments)?, arguments })
     }
 
+    /// Names the command for a `NEEDSSTRONG` error. If only an option makes it need strong mode, that is named too.
+    pub(crate) fn name_with_option(&self) -> String {
+        const OPTIONS: [&str; 6] = ["INCR", "NX", "XX", "GT", "LT", "GET"];
+        let after = |count| self.arguments.skip(count).iter();
+        let options: Vec<_> = match self.command.name {
+            "set" | "expire" | "expireat" | "pexpire" | "pexpireat" => after(3).collect(),
+            // The first score ends the options.
+            "zadd" => after(2)
+                .take_while(|it| {
+                    it.iter().all(u8::is_ascii_alphabetic) && !it.eq_ignore_ascii_case(b"inf")
+                })
+                .collect(),
+            "lrem" => return format!("LREM ... {}", self.arguments.at(2).escape_ascii()),
+            _ => Vec::new(),
+        };
+        let is_given =
+            |name: &&str| options.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+        let name = self.command.name.to_ascii_uppercase().replace('|', " ");
+        OPTIONS
+            .into_iter()
+            .find(is_given)
+            .map_or(name.clone(), |option| format!("{name} ... {option}"))
+    }
+
     /// Returns the call's keys, or `None` if the arguments that locate them, such as `numkeys`, are invalid.
     pub(crate) fn keys(&self) -> Option<impl ExactSizeIterator<Item = &'a [u8]> + use<'a>> {
         let arguments = self.arguments;

@@ -33,6 +33,13 @@ impl Execution<'_> {
         self.put(key, field, role::deadline_value(Some(deadline)));
     }
 
+    /// Gives a string that was just replaced its former deadline. The cell repeats the string's event, and so causes no
+    /// `expire`.
+    pub(in crate::protocol::command) fn keep_ttl_of_string(&mut self, key: &[u8], deadline: u64) {
+        let event = self.event_hints.map(|(event, _)| event).filter(|it| !it.is_empty());
+        self.with_events((event.unwrap_or("set"), ""), |cx| cx.expire_new_key(key, deadline));
+    }
+
     /// Removes a key's TTL at a client's request. Returns whether it had one.
     pub(in crate::protocol::command) fn persist(&mut self, key: &[u8]) -> bool {
         let had_ttl = self.read(key, |view| view.deadline().is_some());
