@@ -8,7 +8,7 @@ use async_std::future::timeout;
 use clap::Args;
 use futures_lite::{StreamExt, future};
 use http_body_util::BodyExt;
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
@@ -32,7 +32,8 @@ const BEGIN_TIME_MAX: Duration = Duration::from_secs(60);
 /// The node keeps serving. The file is verified, created atomically and readable only by its owner.
 /// In a sharded cluster it has all shards, whichever node is asked. A node that has only part of
 /// the data, or no quorum in strong mode, refuses (exit code 7). If a member is down in eventual
-/// mode, the file is written without the writes that only that member holds (exit code 5).
+/// mode, the file is written without the writes that only that member holds (exit code 5). The
+/// backup of a salvaged node replaces no file, but goes to FILE.damaged (exit code 5).
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     #[command(flatten)]
@@ -75,6 +76,8 @@ struct Downloaded {
     key_count: Option<KeyCount>,
     /// Why it may lack data.
     warning: Option<String>,
+    /// Where it went in place of the file that was named, because it is damaged.
+    beside: Option<PathBuf>,
 }
 
 /// Why a backup failed.
@@ -132,11 +135,12 @@ pub async fn run(mut args: BackupArgs) -> Exit {
             "{shown_path} already exists: name another file, or use --overwrite"
         ));
     }
-    let Downloaded { summary, key_count, warning } = match download(&args).await {
+    let Downloaded { summary, key_count, warning, beside } = match download(&args).await {
         Ok(fetched) => fetched,
         Err(BackupFailure::Fetch(error)) => return error.report(&args.peer.http),
         Err(error) => return Exit::Failed.because(error),
     };
+    let shown_path = beside.as_ref().unwrap_or(path).display();
     let BackupSummary { cells, bytes, .. } = summary;
     let keys = key_count.map_or("all keys".to_owned(), |count| counted(count.keys, "key"));
     let text = if args.json {
@@ -151,6 +155,11 @@ pub async fn run(mut args: BackupArgs) -> Exit {
         print(&text)
     };
     match warning {
+        Some(warning) if beside.is_some() => Exit::NotConverged.because(format!(
+            "{}, so {} was kept",
+            printable(&warning),
+            path.display()
+        )),
         Some(warning) if !args.local => Exit::NotConverged.because(printable(&warning)),
         // `--local` asks for no more than the node holds.
         warning => {
@@ -162,9 +171,15 @@ pub async fn run(mut args: BackupArgs) -> Exit {
 
 /// Downloads, verifies and stores the backup.
 async fn download(args: &BackupArgs) -> Result<Downloaded, BackupFailure> {
-    let route = if args.local { "/backup?local" } else { "/backup" };
-    let request = timeout(BEGIN_TIME_MAX, send_request(&args.peer.http, Method::GET, route, None));
-    let (_connection, response) = request.await.unwrap_or(Err(FetchError::TimedOut))?;
+    let request = async |route| {
+        let request = send_request(&args.peer.http, Method::GET, route, None);
+        timeout(BEGIN_TIME_MAX, request).await.unwrap_or(Err(FetchError::TimedOut))
+    };
+    let (_connection, response) =
+        match request(if args.local { "/backup?local" } else { "/backup" }).await {
+            Err(FetchError::Refused(StatusCode::CONFLICT, _)) => request("/backup?damaged").await?,
+            response => response?,
+        };
     let mut body = response.into_body();
     let path = &args.file;
     let failed = |source| {
@@ -181,7 +196,7 @@ async fn download(args: &BackupArgs) -> Result<Downloaded, BackupFailure> {
     let signals = caught.map(|_| Signals::new([Signal::Int, Signal::Term]));
     let mut signals = signals.transpose().map_err(failed)?;
     let bar = bytes_bar(None);
-    let mut reader = BackupReader::new();
+    let (mut reader, mut beside) = (BackupReader::new(), None);
     let (mut summary, mut warning, mut key_count) = (None, None, Some(KeyCount::default()));
     while let Some(frame) = future::or(stop(&mut signals), async { Ok(body.frame().await) }).await?
     {
@@ -190,7 +205,11 @@ async fn download(args: &BackupArgs) -> Result<Downloaded, BackupFailure> {
         reader.push(bytes);
         while let Some(part) = reader.next_part()? {
             match part {
-                BackupPart::About(about) => warning = backup::warning(&about),
+                BackupPart::About(about) => {
+                    warning = backup::warning(&about);
+                    let file = file.as_mut().filter(|_| backup::is_damaged(&about));
+                    beside = file.and_then(|it| it.spare_destination("damaged"));
+                }
                 BackupPart::Records(records) => {
                     key_count = key_count.and_then(|it| it.with_records(&records))
                 }
@@ -210,7 +229,7 @@ async fn download(args: &BackupArgs) -> Result<Downloaded, BackupFailure> {
     synced.map_err(|source| BackupFailure::Sync { path: path.clone(), source })?;
     bar.finish_and_clear();
     let summary = summary.ok_or(BackupError::Truncated { bytes: reader.bytes() })?;
-    Ok(Downloaded { summary, key_count, warning })
+    Ok(Downloaded { summary, key_count, warning, beside })
 }
 
 /// Fails once one of the `signals` arrives.

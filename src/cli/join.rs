@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::Exit;
 use super::instance::Instance;
 use super::node::prepare::InvalidSetting;
-use super::node::{password, siblings};
+use super::node::{guards, siblings};
 use super::settings::{LookOnLan, Settings};
 use super::stored::{self, JoinFiles};
 pub(super) use crate::embed::joined::code_heading;
@@ -127,8 +127,7 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
     // Check the directory first, so that a failure does not use up the code.
     let directory = stored::open_for_secret(data)?;
     check_unused(data, settings)?;
-    let has_chosen_password =
-        password::with_remembered(settings.clone())?.requirepass_file.is_some();
+    let has_chosen_password = guards::with_remembered(settings.clone())?.requirepass_file.is_some();
     let Admission { inviter, secret, settings: shared_settings, has_password } =
         redeem_code(settings, code).await?;
     if has_password && !has_chosen_password {

@@ -3,19 +3,20 @@
 //! A setting that the flags and the `--config` file leave unset may come from two more places:
 //!
 //! - The data directory, in which `--create` and `--join` store the secret and the cluster's settings (module
-//!   `stored`), and which remembers the password file (module `password`).
+//!   `stored`), and which remembers the password file and the TLS files (module `guards`).
 //! - The other `--instance` nodes in the same folder (module `siblings`).
 
 mod banner;
+pub(super) mod guards;
 pub(super) mod last_directory;
 mod notify;
 pub(super) mod occupied;
-pub(super) mod password;
 pub(super) mod prepare;
 mod reload;
 pub(super) mod siblings;
 
 use std::fmt;
+use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -37,7 +38,8 @@ use crate::api::resp::listener::RespListener;
 use crate::api::resp::settings::{CLIENTS_MAX, Settings as RespSettings};
 use crate::api::resp::tls::Tls;
 use crate::embed::DRAIN_TIMEOUT;
-use crate::embed::password::PlainPassword;
+use crate::embed::joined;
+use crate::embed::password::{PlainPassword, store_token};
 use crate::net::invitation::Code;
 use crate::server::{Node, NodeConfig, StartError};
 use crate::storage::{StorageError, lock_holder};
@@ -57,7 +59,7 @@ pub struct NodeArgs {
     config: Option<PathBuf>,
 
     /// Creates a cluster: stores a new secret in the data directory, and prints a code for the other machines.
-    /// A used directory keeps its data and members. Later starts need only this machine's own flags.
+    /// With --secret-file it stores that one. A used directory keeps its data and members. Later starts need only this machine's own flags.
     #[arg(long, conflicts_with = "join")]
     create: bool,
 
@@ -88,15 +90,16 @@ struct ServingNode {
 /// Runs a node until a shutdown signal, or until it leaves the cluster or halts.
 pub async fn run(args: NodeArgs) -> Exit {
     let config = args.config.clone();
-    let (settings, start_context) = match Box::pin(resolve_settings(args)).await {
-        Ok(resolved) => resolved,
-        Err(exit) => return exit,
-    };
-    let sources = reload::Sources::new(config, &settings);
-    let (shutdown, reloads) = match Shutdown::listen_with_reloads() {
+    let (mut shutdown, reloads) = match Shutdown::listen_with_reloads() {
         Ok(signals) => signals,
         Err(error) => return Exit::Failed.because(error),
     };
+    let (settings, start_context) =
+        match shutdown.interrupts(Box::pin(resolve_settings(args))).await {
+            Ok(resolved) => resolved,
+            Err(exit) => return exit,
+        };
+    let sources = reload::Sources::new(config, &settings);
     let serving = match start_serving(&settings).await {
         Ok(serving) => serving,
         Err(exit) => return exit,
@@ -173,7 +176,19 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
         settings.data_directory().filter(|_| args.create).and_then(banner::describe_kept_data);
     let has_cluster =
         settings.data_directory().is_some_and(|it| JoinFiles::JOINED.secret_file(it).exists());
-    let code = join::code_of(args.join, has_cluster).await?;
+    let is_member = |data: &Path| joined::was_invited(data) || joined::knows_members(data);
+    // A member would refuse any other code, and a container that restarts has nobody at its terminal.
+    let skips_prompt = args.join == Some(None)
+        && has_cluster
+        && !settings.merge
+        && settings.data_directory().is_some_and(is_member)
+        && std::io::stdin().is_terminal();
+    if skips_prompt {
+        eprintln!(
+            "this directory has joined a cluster already; to join another, name a new one with --data"
+        );
+    }
+    let code = join::code_of(args.join.filter(|_| !skips_prompt), has_cluster).await?;
     if code.is_none() {
         siblings::copy_secret(&settings)?;
     }
@@ -274,7 +289,7 @@ async fn start_prepared(
 
 /// Starts the node and opens its Redis and HTTP listeners.
 async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
-    let Prepared { config, password, access, tls } = prepare(settings, false)?;
+    let Prepared { config, password, token, access, tls } = prepare(settings, false)?;
     let node = start_prepared(settings, config, password.clone()).await?;
     node.evictor().set_policy(settings.maxmemory_policy.unwrap_or_default());
     node.requests().set_conditional_writes(settings.conditional_writes.unwrap_or_default());
@@ -282,7 +297,7 @@ async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
         Exit::Failed.because(format!("{error}; choose another address with {flag}"))
     };
     let resp_settings = RespSettings {
-        password: access.password.clone(),
+        password: password.as_ref().map(PlainPassword::verifier),
         protected: access.settings.protected,
         clients_max: settings.max_clients.map_or(CLIENTS_MAX, NonZeroUsize::get),
         ..RespSettings::default()
@@ -309,7 +324,15 @@ async fn start_serving(settings: &Settings) -> Result<ServingNode, Exit> {
         HttpListener::open_with_access(node.clone(), address, access).await.map_err(|error| {
             bind_error("--http", &format!("cannot listen for HTTP on {address}: {error}"))
         })?;
-    password::remember(&node, settings, password.as_ref(), &[resp.address(), http.address()])?;
+    guards::remember_password(
+        &node,
+        settings,
+        password.as_ref(),
+        &[resp.address(), http.address()],
+    )?;
+    if let Some((directory, token)) = node.directory().zip(token) {
+        store_token(directory, &token, http.address());
+    }
     // Lets the dashboard run `compare`.
     http.enable_comparison(super::compare::dashboard::compare);
     invite::register_route(&http, &node, settings, JoiningProgram::Node);

@@ -55,6 +55,14 @@ impl OutputFile {
         self.temporary.is_some()
     }
 
+    /// If the file would replace another, gives it that name with one more extension instead, and returns the new name.
+    pub(super) fn spare_destination(&mut self, extension: &str) -> Option<PathBuf> {
+        (self.has_temporary() && self.destination.exists()).then(|| {
+            self.destination.add_extension(extension);
+            self.destination.clone()
+        })
+    }
+
     /// Puts the file in its place.
     pub(super) fn finish(&self) -> io::Result<()> {
         let Some(temporary) = &self.temporary else { return Ok(()) };

@@ -3,8 +3,9 @@
 
 use std::io;
 
-use futures_lite::StreamExt;
+use futures_lite::{StreamExt, future};
 
+use super::Exit;
 use crate::system::{Signal, Signals};
 use crate::task;
 
@@ -29,6 +30,18 @@ impl Shutdown {
     /// Installs the signal handlers, and returns SIGHUP as a separate stream of reload requests.
     pub(super) fn listen_with_reloads() -> Result<(Self, Signals), ListenError> {
         Ok((Self(Signals::new([Signal::Int, Signal::Term])?), Signals::new([Signal::Hup])?))
+    }
+
+    /// Runs a step of the start, which a signal ends. Process 1 of a container gets no signal that it does not handle.
+    pub(super) async fn interrupts<T>(
+        &mut self,
+        step: impl Future<Output = Result<T, Exit>>,
+    ) -> Result<T, Exit> {
+        let stopped = async {
+            self.0.next().await;
+            Err(Exit::Failed.because("stopped by a signal before the node had started"))
+        };
+        future::or(step, stopped).await
     }
 
     /// Waits for a shutdown signal. A second signal, other than SIGHUP, then exits the process immediately.

@@ -1,21 +1,25 @@
 //! The settings of an embedded node, and its start-up.
 
 mod enrollment;
+mod guards;
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use self::enrollment::Enrollment;
+use self::guards::ChosenGuards;
 use super::db::{Db, Listeners};
 use super::error::Error;
 use super::inviter::Inviter;
-use super::password::{PasswordRecord, PlainPassword, read_password};
+use super::password::{self, PlainPassword};
 use crate::api::http::{HttpAccess, HttpListener};
 use crate::api::resp::listener::{OpenError, RespListener};
 use crate::api::resp::settings::Settings;
+use crate::api::resp::tls::Tls;
 use crate::net::{self, NodeIdentity, Secret};
 use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::startup::Referral;
 use crate::protocol::model::config::Durability;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::VOTERS_MAX;
@@ -61,6 +65,7 @@ pub struct Builder {
     redis: Option<SocketAddr>,
     http: Option<SocketAddr>,
     password: Option<PlainPassword>,
+    is_unguarded: bool,
 }
 
 impl Builder {
@@ -87,6 +92,7 @@ impl Builder {
             redis: None,
             http: None,
             password: None,
+            is_unguarded: false,
         }
     }
 
@@ -108,7 +114,8 @@ impl Builder {
         Self { durability: Some(durability), ..self }
     }
 
-    /// Creates a cluster with a new secret, unless the data directory keeps one already. [`Db::invite`] adds members.
+    /// Creates a cluster with a new secret or that of [`secret_file`](Self::secret_file), unless the data directory keeps
+    /// one already. [`Db::invite`] adds members.
     ///
     /// The node then listens on `0.0.0.0:7400` and discovers peers on the LAN by default.
     pub fn create(self) -> Self {
@@ -143,7 +150,8 @@ impl Builder {
 
     /// Reads the cluster secret from a file that `quorumor keygen` wrote, in place of a code.
     ///
-    /// With a secret, the node listens on `0.0.0.0:7400` and discovers peers on the LAN by default.
+    /// With a secret, the node listens on `0.0.0.0:7400` and discovers peers on the LAN by default. An empty node then
+    /// serves no keys until it meets one, unless it [creates](Self::create) the cluster.
     pub fn secret_file(self, path: impl Into<PathBuf>) -> Self {
         Self { secret_file: Some(path.into()), ..self }
     }
@@ -210,9 +218,17 @@ impl Builder {
 
     /// Requires a password from all Redis clients and for the HTTP admin routes. Without a secret, peers need the same
     /// password. The default is the password file with which `quorumor node` has used the data directory, if any.
+    ///
+    /// The data directory remembers that it had a password, and a later start without one fails.
     pub fn password(self, password: impl AsRef<[u8]>) -> Self {
         let decoded = password.as_ref().to_vec();
         Self { password: Some(PlainPassword(decoded)), ..self }
+    }
+
+    /// Does without the password and the TLS that the data directory or the cluster's members have had. By default,
+    /// such a node fails to start, or does not link.
+    pub fn unguarded(self, enabled: bool) -> Self {
+        Self { is_unguarded: enabled, ..self }
     }
 
     /// Recovers the data directory, opens the listeners and begins to dial. It does not wait for peers.
@@ -223,11 +239,9 @@ impl Builder {
     pub async fn start(mut self) -> Result<Db, Error> {
         self.enrollment = self.enrollment.take().or_else(|| self.stored_enrollment());
         self.check_settings().map_err(Error::Invalid)?;
-        if self.password.is_none() {
-            self.password = self.remembered_password().map_err(|why| {
-                Error::start(format!("the data directory was used with a password: {why}"))
-            })?;
-        }
+        let ChosenGuards { policy, record, tls } = self
+            .choose_guards()
+            .map_err(|why| Error::start(format!("cannot use the data directory: {why}")))?;
         let secret = Box::pin(self.obtain_secret()).await?;
         let password_key = match self.password.clone().filter(|_| secret.is_none()) {
             Some(password) => Some(password.link_key().await),
@@ -239,8 +253,15 @@ impl Builder {
         let config = NodeConfig {
             consistency_flag: self.consistency,
             peer_hosts: peers.clone(),
-            is_invited: matches!(self.enrollment, Some(Enrollment::Join(_)))
-                || self.data_dir.as_deref().is_some_and(super::joined::was_invited),
+            referral: match self.enrollment {
+                Some(Enrollment::Join(_)) => Some(Referral::Invitation),
+                Some(Enrollment::Create) => {
+                    super::joined::referral(self.data_dir.as_deref(), false)
+                }
+                None => super::joined::referral(self.data_dir.as_deref(), self.has_discovery()),
+            },
+            guards: policy,
+            guard_record: record,
             merge: self.allows_merge,
             password_key,
             clock: self.clock.unwrap_or_default(),
@@ -251,7 +272,7 @@ impl Builder {
         let node = Box::pin(Node::start(config)).await.map_err(Error::start)?;
         node.requests().set_conditional_writes(self.conditional_writes.unwrap_or_default());
         let mut listeners = Listeners::default();
-        if let Err(error) = self.open_listeners(&node, &mut listeners).await {
+        if let Err(error) = self.open_listeners(&node, tls, &mut listeners).await {
             listeners.close().await;
             node.close().await;
             return Err(error);
@@ -261,13 +282,6 @@ impl Builder {
         }
         let inviter = Inviter::new(self.shared_toml(node.layout()), self.password.is_some());
         Ok(Db::spawn(node, listeners, inviter))
-    }
-
-    /// Reads the password file that the data directory remembers.
-    fn remembered_password(&self) -> Result<Option<PlainPassword>, String> {
-        let record = self.data_dir.as_deref().map(PasswordRecord::read).transpose()?.flatten();
-        let file = record.and_then(|it| it.file);
-        file.as_deref().map(read_password).transpose().map_err(|error| error.to_string())
     }
 
     fn parsed_peers(&self) -> Result<Vec<(String, u16)>, String> {
@@ -300,8 +314,9 @@ impl Builder {
         let problem = if !is_loopback && !self.has_secret() {
             "other machines can reach the `listen` address: use `create`, `join` or `secret_file`, or listen on \
              127.0.0.1"
-        } else if self.secret_file.is_some() && self.enrollment.is_some() {
-            "`create` and `join` obtain the secret: remove `secret_file`"
+        } else if self.secret_file.is_some() && matches!(self.enrollment, Some(Enrollment::Join(_)))
+        {
+            "`join` obtains the secret: remove `secret_file`"
         } else if is_loopback && self.discovery == Some(true) {
             "discovery needs `create`, `join` or `secret_file`, and a `listen` address that is not loopback"
         } else if self.durability == Some(Durability::Always) && self.data_dir.is_none() {
@@ -355,7 +370,12 @@ impl Builder {
     }
 
     /// Opens the requested listeners. After a failure, `listeners` has those that are open, for the caller to close.
-    async fn open_listeners(&self, node: &Node, listeners: &mut Listeners) -> Result<(), Error> {
+    async fn open_listeners(
+        &self,
+        node: &Node,
+        tls: Option<Tls>,
+        listeners: &mut Listeners,
+    ) -> Result<(), Error> {
         let failed = |what: &str, address: SocketAddr, cause: std::io::Error| {
             let text = format!("cannot listen for {what} on {address}: {cause}");
             Error::start(std::io::Error::new(cause.kind(), text))
@@ -363,14 +383,23 @@ impl Builder {
         let password = self.password.as_ref().map(PlainPassword::verifier);
         if let Some(address) = self.redis {
             let settings = Settings { password: password.clone(), ..Settings::default() };
-            let listener = RespListener::open(node.clone(), address, settings)
+            let listener = RespListener::open_with(node.clone(), address, settings, tls, 1)
                 .map_err(|OpenError::Listen { source, .. }| failed("Redis", address, source))?;
             listeners.redis = Some(listener);
         }
         if let Some(address) = self.http {
+            let needs_token = password.is_none()
+                && node.config().guards.is_some_and(|it| it.active.client_certificates);
+            let token = needs_token.then(|| password::token(self.data_dir.as_deref()));
+            let token = token.transpose().map_err(Error::start)?;
+            let password = password.or(token.as_ref().map(PlainPassword::verifier));
             let access = HttpAccess { password, ..HttpAccess::default() };
             let listener = HttpListener::open_with_access(node.clone(), address, access).await;
-            listeners.http = Some(listener.map_err(|cause| failed("HTTP", address, cause))?);
+            let listener = listener.map_err(|cause| failed("HTTP", address, cause))?;
+            if let Some((directory, token)) = node.directory().zip(token) {
+                password::store_token(directory, &token, listener.address());
+            }
+            listeners.http = Some(listener);
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::net::Secret;
 use crate::net::discovery::is_lan_denied;
 use crate::net::invitation::{self, Code, InviterFailure, InviterFailures, RedeemError};
+use crate::protocol::lifecycle::startup::Referral;
 use crate::server::Layout;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::host::addresses::is_link_local;
@@ -29,6 +30,9 @@ const LAN_SEARCHES_MAX: usize = 3;
 
 /// How the settings file of an invited node begins.
 const JOINED_HEADING: &str = "# The settings of the cluster that was joined";
+
+/// How it begins if the secret is that of another instance.
+pub(crate) const COPIED_HEADING: &str = "# The settings of another instance in this folder.\n";
 
 /// The payload of an invitation, encoded as MessagePack with field names.
 #[derive(Serialize, Deserialize)]
@@ -170,6 +174,20 @@ pub(crate) fn code_heading(code: Code) -> String {
 /// Whether a directory got its secret from an invitation.
 pub(crate) fn was_invited(data: &Path) -> bool {
     JoinFiles::JOINED.has_line(data, JOINED_HEADING)
+}
+
+/// Returns the referral that a node has from its secret. `discovers` says that it looks for peers on the LAN. Those may
+/// have a cluster already, unless this directory has founded it.
+pub(crate) fn referral(data: Option<&Path>, discovers: bool) -> Option<Referral> {
+    let has_founded = |data: &Path| {
+        JoinFiles::JOINED.secret_file(data).exists()
+            && !JoinFiles::JOINED.has_line(data, COPIED_HEADING)
+    };
+    if data.is_some_and(was_invited) {
+        Some(Referral::Invitation)
+    } else {
+        (discovers && !data.is_some_and(has_founded)).then_some(Referral::Peer)
+    }
 }
 
 /// Formats (name, value) settings and a layout as TOML.

@@ -3,6 +3,9 @@
 //! A later start takes the file from that record, so leaving out a flag never drops the password. A record that cannot
 //! be read is an error for the same reason.
 //!
+//! If client certificates are a node's only guard, a random *token* stands in for the password in HTTP administration.
+//! It lies in the data directory, and `token.blob` is its record.
+//!
 //! Commands on the node's machine use the record too, to find the password. They learn the directory from whatever
 //! answers at the node's port, which may be another account's program. So the record has a *proof* for each listener: a
 //! hash of the directory's path, the listener's address and the password. Nobody can write one for a file that they
@@ -17,11 +20,12 @@ use serde::{Deserialize, Serialize};
 use crate::api::http::is_own_address;
 use crate::api::resp::settings::Password;
 use crate::net::{IdentityError, Secret, read_private};
-use crate::storage::{self, Directory, lock_holder};
+use crate::storage::{self, Directory, TOKEN_FILE, lock_holder};
 use crate::{task, text};
 
-/// The name of `password.blob`, without its extension.
-const BLOB_NAME: &str = "password";
+/// The names of the two records, without their extension.
+const PASSWORD_BLOB: &str = "password";
+const TOKEN_BLOB: &str = "token";
 
 /// How many leading bytes of a password file are used.
 const PASSWORD_BYTES_MAX: usize = 4096;
@@ -80,21 +84,29 @@ impl PasswordRecord {
 
     /// Reads the record of a data directory. Returns `None` if it has never had a password file.
     pub(crate) fn read(data: &Path) -> Result<Option<Self>, String> {
+        Self::read_blob(data, PASSWORD_BLOB)
+    }
+
+    fn read_blob(data: &Path, name: &str) -> Result<Option<Self>, String> {
         // What is wrong with a directory that cannot be entered is reported when it is opened.
-        if !data.join(format!("{BLOB_NAME}.blob")).exists() {
+        if !data.join(format!("{name}.blob")).exists() {
             return Ok(None);
         }
-        let bytes = storage::read_blob(data, BLOB_NAME).map_err(|error| error.to_string())?;
+        let bytes = storage::read_blob(data, name).map_err(|error| error.to_string())?;
         bytes.map(|it| crate::msgpack::decode_named(&it).map_err(|why| why.to_string())).transpose()
     }
 
     /// Stores the record durably, unless the directory has it already.
     pub(crate) fn write(&self, directory: &Directory) -> Result<(), String> {
-        if Self::read(directory.path()).is_ok_and(|it| it.as_ref() == Some(self)) {
+        self.write_blob(directory, PASSWORD_BLOB)
+    }
+
+    fn write_blob(&self, directory: &Directory, name: &str) -> Result<(), String> {
+        if Self::read_blob(directory.path(), name).is_ok_and(|it| it.as_ref() == Some(self)) {
             return Ok(());
         }
         let bytes = rmp_serde::to_vec_named(self).map_err(|error| error.to_string())?;
-        directory.write_blob(BLOB_NAME, &bytes).map_err(|error| error.to_string())
+        directory.write_blob(name, &bytes).map_err(|error| error.to_string())
     }
 }
 
@@ -117,14 +129,46 @@ pub(crate) fn read_password(path: &Path) -> Result<PlainPassword, PasswordError>
     }
 }
 
-/// Returns the password of the node that runs in `data`, if that node listens at `address` and this account can read
+/// Returns the token of a data directory, or a new one.
+pub(crate) fn token(data: Option<&Path>) -> Result<PlainPassword, IdentityError> {
+    if let Some(Ok(stored)) = data.map(|it| read_password(&it.join(TOKEN_FILE))) {
+        return Ok(stored);
+    }
+    let mut bytes = [0; 24];
+    getrandom::fill(&mut bytes)?;
+    Ok(PlainPassword(data_encoding::HEXLOWER.encode(&bytes).into_bytes()))
+}
+
+/// Stores the token of the HTTP listener at `address`, where the node's own account finds it. A node also runs without.
+pub(crate) fn store_token(directory: &Directory, token: &PlainPassword, address: SocketAddr) {
+    let file = directory.path().join(TOKEN_FILE);
+    let store = || {
+        if !read_password(&file).is_ok_and(|stored| stored.0 == token.0) {
+            let text = String::from_utf8_lossy(&token.0);
+            directory.write_text(TOKEN_FILE, &text).map_err(|error| error.to_string())?;
+        }
+        let record = PasswordRecord::new(directory.path(), &file, &token.0, &[address]);
+        record.map_err(|error| error.to_string())?.write_blob(directory, TOKEN_BLOB)
+    };
+    if let Err(why) = store() {
+        log::warn!(
+            "backups and administration are closed, because their token cannot be stored: {why}"
+        );
+    }
+}
+
+/// Returns the password or token of the node that runs in `data`, if that node listens at `address` and this account can read
 /// its files.
 pub(crate) fn find_password(data: &Path, address: SocketAddr) -> Option<PlainPassword> {
     if !is_own_address(address.ip()) {
         return None;
     }
     lock_holder(data)?;
-    let record = PasswordRecord::read(data).ok()??;
+    [PASSWORD_BLOB, TOKEN_BLOB].into_iter().find_map(|name| find_in_record(data, name, address))
+}
+
+fn find_in_record(data: &Path, name: &str, address: SocketAddr) -> Option<PlainPassword> {
+    let record = PasswordRecord::read_blob(data, name).ok()??;
     // Reading a pipe could block, or take another program's input.
     let password = read_password(&record.file.filter(|it| it.is_file())?).ok()?;
     let is_proven = |ip: IpAddr| {

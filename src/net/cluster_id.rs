@@ -13,6 +13,9 @@
 //! first peer that is not empty, and is then no longer empty itself. So a new node can join X after X's secret has
 //! changed, but cannot then link with Y too and carry data between them.
 //!
+//! A node that lacks one of a peer's *guards*, such as its password, is refused too, unless its operator has chosen
+//! that. This spares members of one cluster, and a cluster that an empty node with more guards joins.
+//!
 //! Both ends decide from the same two [`ClusterInfo`]s, which are appended to the hellos (the first messages on a
 //! connection). The check guards against mistakes, not against an attacker who holds the secret.
 
@@ -22,13 +25,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::{Deserialize, Serialize};
 
 use super::hello::{CloseCode, CloseReason, ClusterInfo, Hello, OriginalClusterId};
-use super::{Net, Secret};
+use super::{GuardPolicy, Net, Secret};
 use crate::lock::Mutex;
 use crate::protocol::model::id::NodeId;
 
 /// The text with which this check's refusal begins, and by which it is recognized. The refusal has no close code of its
 /// own, because a peer of an earlier release prints the message only for a code that it knows.
 pub(super) const FOREIGN_DATA_PREFIX: &str = "foreign data directory";
+
+/// The same for the refusal of a node that lacks a guard.
+pub(super) const MISSING_GUARD_PREFIX: &str = "missing guard";
 
 /// The maximum number of member ids in a `ClusterInfo`. Both ends send their lowest ids, so that two similar rosters
 /// give overlapping lists even if they are longer than this.
@@ -66,6 +72,10 @@ pub(super) struct ClusterIdCheck {
     roster: BTreeSet<NodeId>,
     /// The members listed by the peer whose cluster ID this node adopted. The roster learns of them later.
     inherited_members: BTreeSet<NodeId>,
+    guards: GuardPolicy,
+    /// Whether the node serves no clients. It then names its peers' guards as its own, so that no newcomer gets their
+    /// data by way of it.
+    passes_guards_on: bool,
 }
 
 impl ClusterIdCheck {
@@ -95,7 +105,14 @@ impl ClusterIdCheck {
             accepts_any_cluster,
             roster: stored.members,
             inherited_members: BTreeSet::new(),
+            guards: GuardPolicy::default(),
+            passes_guards_on: true,
         }
+    }
+
+    /// Sets the guards of a node that serves clients.
+    pub(super) fn with_guards(self, guards: Option<GuardPolicy>) -> Self {
+        Self { guards: guards.unwrap_or_default(), passes_guards_on: guards.is_none(), ..self }
     }
 
     /// Returns what this node appends to its hello.
@@ -106,6 +123,8 @@ impl ClusterIdCheck {
             empty: self.is_empty,
             merges: self.accepts_any_cluster,
             members: self.members().take(LISTED_MEMBERS_MAX).collect(),
+            guards: self.guards.active,
+            undecided_guards: self.guards.undecided,
         }
     }
 
@@ -121,7 +140,12 @@ impl ClusterIdCheck {
         // All clusters that have no secret (`is_public`) and the same name have the same ID, so such a match proves
         // nothing.
         let has_same_id = theirs.home == Some(self.original_id) && !self.original_id.is_public;
-        let is_related = has_same_id || theirs.members.iter().chain([&peer]).any(is_our_member);
+        let has_common_member = theirs.members.iter().chain([&peer]).any(is_our_member);
+        if !has_common_member {
+            check_guards((own_name, &ours), (&hello.name, &theirs))?;
+            check_guards((&hello.name, &theirs), (own_name, &ours))?;
+        }
+        let is_related = has_same_id || has_common_member;
         let either_accepts_any = [&ours, &theirs].iter().any(|info| info.empty || info.merges);
         let (changed_node, other_node) = match (ours.changed, theirs.changed) {
             _ if is_related || either_accepts_any => return Ok(()),
@@ -153,6 +177,23 @@ impl ClusterIdCheck {
     fn members(&self) -> impl Iterator<Item = NodeId> {
         self.roster.union(&self.inherited_members).copied()
     }
+}
+
+/// Refuses a newcomer that lacks guards of a node. Each comes with its name.
+fn check_guards(
+    (name, node): (&str, &ClusterInfo),
+    (newcomer_name, newcomer): (&str, &ClusterInfo),
+) -> Result<(), CloseReason> {
+    let is_newcomer = newcomer.empty || !node.empty;
+    let Some(missing) = node.guards.shared_with(newcomer.undecided_guards).filter(|_| is_newcomer)
+    else {
+        return Ok(());
+    };
+    let reason = format!(
+        "{MISSING_GUARD_PREFIX}: '{name}' guards the data with {missing}, so '{newcomer_name}' needs {}",
+        missing.advice()
+    );
+    Err(CloseReason::new(CloseCode::Cluster, reason))
 }
 
 /// The [`ClusterIdCheck`] of a running node, behind a lock. Each new connection consults it, and the server keeps its
@@ -206,7 +247,11 @@ impl SharedClusterIdCheck {
     ) -> Result<bool, CloseReason> {
         let mut state = self.state.lock();
         state.check_peer(own_name, peer, hello)?;
-        Ok(state.adopt_cluster_id(peer, &hello.cluster_info.clone().unwrap_or_default()))
+        let theirs = hello.cluster_info.clone().unwrap_or_default();
+        if state.passes_guards_on {
+            state.guards.active = state.guards.active.union(theirs.guards);
+        }
+        Ok(state.adopt_cluster_id(peer, &theirs))
     }
 }
 

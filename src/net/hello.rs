@@ -29,6 +29,7 @@ use quinn::{ConnectionError, RecvStream, TransportErrorCode, VarInt};
 use serde::{Deserialize, Serialize};
 
 use super::frame::FrameReader;
+use super::guards::Guards;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::wire::level::Levels;
@@ -469,6 +470,10 @@ pub(super) struct ClusterInfo {
     pub(super) merges: bool,
     /// The lowest ids among the other members that the node knows of.
     pub(super) members: Vec<NodeId>,
+    /// What guards the node's data.
+    pub(super) guards: Guards,
+    /// See `GuardPolicy::undecided`.
+    pub(super) undecided_guards: Guards,
 }
 
 /// The values that decide which of two nodes with the same key keeps running.

@@ -15,7 +15,7 @@ use futures_lite::future;
 use serde::Serialize;
 
 use super::RefusedReason;
-use super::cluster_id::FOREIGN_DATA_PREFIX;
+use super::cluster_id::{FOREIGN_DATA_PREFIX, MISSING_GUARD_PREFIX};
 use super::socket::pause;
 use crate::system::advice::{LAN_DENIED_CAUSE, LAN_DENIED_REMEDY, is_lan_denial};
 
@@ -49,6 +49,9 @@ impl LinkFailure {
                 "restart that node with its former secret and name, or start it empty with a new \
                  --data directory. To merge on purpose, restart one of the two once with --merge; \
                  each side can then overwrite and delete the other's keys"
+            }
+            RefusedReason::Cluster if cause.contains(MISSING_GUARD_PREFIX) => {
+                "restart that node with those flags. A program that embeds it sets `password` or `unguarded`"
             }
             RefusedReason::Cluster => "give every node the same --cluster, --shards and --replicas",
             RefusedReason::Clone => {

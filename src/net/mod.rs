@@ -81,6 +81,7 @@ mod emulation;
 mod fallback;
 mod faults;
 mod frame;
+mod guards;
 mod heartbeats;
 mod hello;
 mod identity;
@@ -118,6 +119,7 @@ pub(crate) use driver::{
 };
 pub use emulation::{Emulation, EmulationCount, load_profile};
 pub use faults::LinkFault;
+pub(crate) use guards::{GuardPolicy, Guards};
 pub(crate) use heartbeats::{Heartbeats, Silence};
 pub use hello::RefusedReason;
 pub(crate) use hello::check_name;
@@ -229,6 +231,8 @@ pub(crate) struct PeerPolicy<'a> {
     pub(crate) membership: Membership,
     /// Whether to accept peers regardless of `membership` (`--merge`).
     pub(crate) accepts_any_cluster: bool,
+    /// The node's guards, if it serves clients.
+    pub(crate) guards: Option<GuardPolicy>,
 }
 
 impl Net {
@@ -260,6 +264,7 @@ impl Net {
             second_secret,
             membership,
             accepts_any_cluster: false,
+            guards: None,
         };
         let allow_faults = false;
         Self::open(config, policy, allow_faults, handler)
@@ -273,8 +278,14 @@ impl Net {
         allow_faults: bool,
         handler: Handler,
     ) -> Result<Self, NetError> {
-        let PeerPolicy { level_min, layout, second_secret, membership, accepts_any_cluster } =
-            policy;
+        let PeerPolicy {
+            level_min,
+            layout,
+            second_secret,
+            membership,
+            accepts_any_cluster,
+            guards,
+        } = policy;
         boundary::check_config(&config)?;
         let address = config.listen;
         let listen_error = |source| listen_error(address, source);
@@ -303,7 +314,8 @@ impl Net {
             config.cluster.as_str(),
             membership,
             accepts_any_cluster,
-        );
+        )
+        .with_guards(guards);
         let inner = Arc::new(Inner {
             node_id: config.identity.node_id(),
             cluster: config.cluster,

@@ -18,7 +18,7 @@ use super::identity::SERVER_NAME;
 use super::link_failure::{LinkFailure, bind_towards};
 use super::listener::{HelloError, hello_timeout, peer_of, read_hello};
 use super::socket::{DriverRuntime, Socket, pause};
-use super::{NodeIdentity, RefusedReason, Secret, resolve, tuning};
+use super::{GuardPolicy, NodeIdentity, RefusedReason, Secret, resolve, tuning};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::wire::level::Levels;
@@ -46,6 +46,7 @@ pub(crate) struct Trial {
     pub(crate) membership: Membership,
     /// Set by `--merge`.
     pub(crate) accepts_any_cluster: bool,
+    pub(crate) guards: GuardPolicy,
 }
 
 /// A connection with the endpoint that it was dialled from.
@@ -165,6 +166,7 @@ impl Trial {
             self.membership.clone(),
             self.accepts_any_cluster,
         )
+        .with_guards(Some(self.guards))
         .check_peer(&self.name, peer, &hello)?;
         Ok(hello.name)
     }

@@ -1,6 +1,7 @@
 //! A node's configuration. `setup` derives the configuration of its shards and links from it.
 
 pub(crate) mod error;
+pub(crate) mod guard_record;
 pub(crate) mod referral;
 pub(crate) mod setup;
 
@@ -10,10 +11,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::net::{Emulation, NodeIdentity, Secret};
+use self::guard_record::GuardRecord;
+use crate::net::{Emulation, GuardPolicy, NodeIdentity, Secret};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::overlay::Overlay;
+use crate::protocol::lifecycle::startup::Referral;
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::config::{
     Durability, FANOUT_DEFAULT, INTERVAL_DEFAULT, Strategy, VOTERS_DEFAULT,
@@ -94,8 +97,12 @@ pub struct NodeConfig {
     pub(crate) overlay: Overlay,
     /// The hosts and ports that the caller dials once the node has started, beside `peers`.
     pub(crate) peer_hosts: Vec<(String, u16)>,
-    /// Whether the node got its secret from an invitation, in this start or an earlier one.
-    pub(crate) is_invited: bool,
+    /// The referral that follows from where the node got its secret. Its peers may give it another.
+    pub(crate) referral: Option<Referral>,
+    /// The guards of the node's listeners, if it has any.
+    pub(crate) guards: Option<GuardPolicy>,
+    /// What the data directory remembers of the guards from this start on; `None`: what it has.
+    pub(crate) guard_record: Option<GuardRecord>,
     /// The clock that stamps this node's writes in eventual mode.
     pub clock: Clock,
     /// The zero of the node's monotonic clock; `None`: its start.
@@ -152,7 +159,9 @@ impl NodeConfig {
             skips_sampling: false,
             overlay: Overlay::default(),
             peer_hosts: Vec::new(),
-            is_invited: false,
+            referral: None,
+            guards: None,
+            guard_record: None,
             clock: Clock::default(),
             clock_zero: None,
             advertise: None,

@@ -35,6 +35,7 @@ use crate::net::{Membership, Net};
 use crate::protocol::cluster::layout::{CONTROL, Layout};
 use crate::protocol::cluster::template::Template;
 use crate::protocol::command::operation::Mode;
+use crate::protocol::model::config::Durability;
 use crate::protocol::shard::Shard;
 use crate::protocol::wire::boundary::Output;
 use crate::storage::Directory;
@@ -208,6 +209,15 @@ impl Node {
         &self.replicas().home
     }
 
+    /// Returns the data directory, unless the node runs in memory.
+    pub(crate) fn directory(&self) -> Option<&Directory> {
+        self.home().durable.as_ref().map(|it| it.journal.directory())
+    }
+
+    pub(crate) fn durability(&self) -> Durability {
+        self.home().durable.as_ref().map_or(Durability::None, |it| it.durability)
+    }
+
     pub(crate) fn evictor(&self) -> &Evictor {
         &self.0.evictor
     }
@@ -329,6 +339,8 @@ async fn load_shards(mut config: NodeConfig) -> Result<Loaded, StartError> {
                 origin_seed,
             )?;
         config.identity = identity;
+        // Before the links open, so that no data arrives which a later start could serve openly.
+        config.guard_record.iter().try_for_each(|record| record.write(&directory))?;
         let storage = Some((Arc::new(durable), directory));
         Ok(Loaded { config, layout, home, data_shards: others, storage })
     })

@@ -240,3 +240,62 @@ fn sighup_reloads_the_files() {
     hang_up(&plain, "no TLS files");
     assert_eq!(plain.ask(&["PING"]), Reply::Simple("PONG".into()));
 }
+
+/// Whether the node answers `redis-cli` over TLS, which presents a certificate if `name` is given.
+fn answers_with_tls(node: &NodeProcess, folder: &TempDir, name: Option<&str>) -> bool {
+    let mut ping = tool("redis-cli");
+    ping.args(["--tls", "-p", &node.resp.port().to_string(), "--cacert", &path(folder, "ca.crt")]);
+    if let Some(name) = name {
+        let file = |extension| path(folder, &format!("{name}.{extension}"));
+        ping.args(["--cert", &file("crt"), "--key", &file("key")]);
+    }
+    finish(ping.arg("ping")).stdout.contains("PONG")
+}
+
+#[test]
+fn tls_and_client_certificates_stay_until_they_are_removed() {
+    let (folder, mut node) = (certificates(), NodeProcess::start("tls", &[]));
+    let [certificate, key, authority] =
+        ["server.crt", "server.key", "ca.crt"].map(|it| path(&folder, it));
+    let all =
+        ["--tls-cert-file", &certificate, "--tls-key-file", &key, "--tls-ca-cert-file", &authority];
+    for (flags, has_tls, needs_certificate) in [
+        (&all[..], true, true),
+        (&[], true, true),
+        (&["--tls-ca-cert-file", "none"], true, false),
+        (&[], true, false),
+        (&["--tls-cert-file", "none"], false, false),
+        (&[], false, false),
+    ] {
+        node.end();
+        node.start_again(flags);
+        assert_eq!(node.ask(&["PING"]).text() != "PONG", has_tls, "{flags:?}");
+        if has_tls {
+            assert!(answers_with_tls(&node, &folder, Some("client")), "{flags:?}");
+            assert_eq!(answers_with_tls(&node, &folder, None), !needs_certificate, "{flags:?}");
+        }
+        assert_eq!(node.get("/conflicts").starts_with("HTTP/1.1 401"), needs_certificate);
+    }
+}
+
+#[test]
+fn client_certificates_close_http_to_whoever_cannot_read_the_directory() {
+    let folder = certificates();
+    let node = start_mutual(&folder);
+    let backup = |more: &[&str]| {
+        let mut command = quorumor();
+        command.args(["backup", "--overwrite", "saved", &format!("--http={}", node.http)]);
+        finish(command.args(more).current_dir(&folder))
+    };
+    assert!(node.get("/backup").starts_with("HTTP/1.1 401"));
+    assert!(node.get("/status").starts_with("HTTP/1.1 200"));
+    assert!(backup(&[]).status.success());
+    fs::rename(node.folder().join("quorumor-data/http.token"), path(&folder, "token")).unwrap();
+    let refused = backup(&[]);
+    assert!(
+        refused.status.code() == Some(7) && refused.stderr.contains("http.token"),
+        "{}",
+        refused.stderr
+    );
+    assert!(backup(&["--password-file", "token"]).status.success());
+}

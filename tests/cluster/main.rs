@@ -3,6 +3,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod embed;
+mod empty;
 mod examples;
 #[cfg(unix)]
 mod files;
@@ -17,6 +18,7 @@ mod password;
 #[cfg(unix)]
 mod released;
 mod replicas;
+mod replies;
 mod settings;
 mod threads;
 mod voters;

@@ -140,13 +140,14 @@ fn a_start_in_another_folder_names_both_directories() {
         let refused = finish(&mut home.command("wrong", &line));
         assert_eq!(refused.status.code(), Some(7), "{}", refused.stderr);
         for folder in ["right", "wrong"] {
-            let advice = refused.stderr.lines().find(|it| it.contains(&data(folder)));
+            let advice = refused.stderr.lines().rfind(|it| it.contains(&data(folder)));
             assert!(advice.is_some_and(|it| it.contains("--data")), "{}", refused.stderr);
         }
         assert_eq!(fs::read_dir(home.folder("wrong")).unwrap().count(), 0);
     }
     drop(home.node("peer", &format!("--peer 127.0.0.1:{}", free_port())));
-    for (flags, is_new) in [("--data quorumor-data", true), ("", false)] {
+    let peer = format!("--peer 127.0.0.1:{}", free_port());
+    for (flags, is_new) in [(&*peer, true), ("", false)] {
         let said = home.node("wrong", flags).said();
         assert!(said.contains(&data("wrong")) && said.contains(&data("right")), "{said}");
         assert!(said.contains("--join") && !said.contains("--create"), "{said}");

@@ -180,3 +180,69 @@ fn an_embedded_node_guards_its_links_and_routes_alike() {
         block_on(db.close());
     }
 }
+
+/// The member has lost its disk, and with it the path of the password.
+#[test]
+fn an_empty_node_without_a_guard_fetches_no_guarded_data() {
+    for layout in ["", "--shards 2 --replicas 1"] {
+        let home = home_with_passwords();
+        succeed(&mut home.command("a", "keygen secret"));
+        let flags = format!("--secret-file ../a/secret {layout}");
+        let first = home.node("a", &format!("{flags} --requirepass-file password"));
+        run(&home, &first, "set k v");
+        let flags = format!("{flags} --peer {}", first.address("  peers  "));
+        let open = home.node("b", &flags);
+        assert!(open.after("missing guard").contains("--requirepass-file"), "{}", open.said());
+        let reply = Client::connect(open.address("  redis  ").parse().unwrap()).ask(&["GET", "k"]);
+        assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
+        drop(open);
+        let guarded = home.node("b", &format!("{flags} --requirepass-file ../a/other"));
+        assert_eq!(run(&home, &guarded, "get k"), "v");
+        let chosen = home.node("c", &format!("{flags} --requirepass-file none"));
+        assert_eq!(run(&home, &chosen, "get k"), "v");
+    }
+}
+
+#[test]
+fn a_guarded_backup_is_not_restored_into_an_open_node() {
+    let home = home_with_passwords();
+    let guarded = home.node("a", "--requirepass-file password");
+    for line in ["set k v", "backup saved"] {
+        run(&home, &guarded, line);
+    }
+    let open = home.node("b", "");
+    let restore = format!("restore saved --http {}", open.address("http://"));
+    let refused = finish(&mut home.command("elsewhere", &restore));
+    assert!(
+        !refused.status.success() && refused.stderr.contains("--requirepass-file"),
+        "{}",
+        refused.stderr
+    );
+    drop(open);
+    let chosen = home.node("b", "--requirepass-file none");
+    run(&home, &chosen, "restore saved");
+    assert_eq!(run(&home, &chosen, "get k"), "v");
+
+    succeed(&mut home.command("c", "restore ../elsewhere/saved --data quorumor-data"));
+    let start = format!("node {} --resp 0 --http 0", listen());
+    assert_ends(finish(&mut home.command("c", &start)), 7, "--requirepass-file");
+    assert_eq!(run(&home, &home.node("c", "--requirepass-file ../a/other"), "get k"), "v");
+}
+
+#[test]
+fn a_program_s_password_stays_until_it_is_removed() {
+    let home = Home::new();
+    let data = home.folder("a").join("quorumor-data");
+    let builder = Db::builder("ada").data_dir(data).redis("127.0.0.1:0".parse().unwrap());
+    let starts =
+        |builder: quorumor::Builder| block_on(builder.start()).map(|db| block_on(db.close()));
+    for _ in 0..2 {
+        starts(builder.clone().password("the password")).unwrap();
+        let error = starts(builder.clone()).unwrap_err().to_string();
+        assert!(error.contains("`password`, or `unguarded`"), "{error}");
+    }
+    let start = format!("node {} --resp 0 --http 0", listen());
+    assert_ends(finish(&mut home.command("a", &start)), 7, "--requirepass-file");
+    starts(builder.clone().unguarded(true)).unwrap();
+    starts(builder).unwrap();
+}

@@ -3,14 +3,18 @@
 #![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::process::Stdio;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::eventually;
 use crate::common::fleet::{Fleet, assert_loaded, load};
-use crate::common::{NodeProcess, PATIENCE, PROGRAM, free_port};
+use crate::common::needs::tool;
+use crate::common::servers::Process;
+use crate::common::{Launch, NodeProcess, PATIENCE, PROGRAM, free_port, remove_settings};
 use crate::harness::Setup;
 
 const LAYOUTS: [&[&str]; 2] = [&[], &["--shards=2", "--replicas=2"]];
@@ -145,4 +149,43 @@ fn a_stop_warns_of_writes_that_no_peer_takes() {
         fleet.nodes[0].end();
         assert!(warns(&fleet.nodes[0], "the peers may lack up to"));
     }
+}
+
+/// The kernel gives process 1 only the signals that it handles.
+#[test]
+fn ctrl_c_ends_the_prompt_for_a_code_in_a_container() {
+    let (folder, mut unshare) = (tempfile::tempdir().unwrap(), tool("unshare"));
+    remove_settings(&mut unshare);
+    unshare
+        .args(["--pid", "--fork", "--kill-child", PROGRAM, "node", "--join"])
+        .current_dir(&folder);
+    let mut container =
+        Process(unshare.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut said = BufReader::new(container.0.stderr.take().unwrap()).lines();
+    let prompt = said.next().unwrap().unwrap();
+    assert!(prompt.starts_with("Enter the code"), "{prompt}");
+    let node =
+        fs::read_to_string(format!("/proc/{0}/task/{0}/children", container.0.id())).unwrap();
+    kill_process(Pid::from_raw(node.trim().parse().unwrap()).unwrap(), Signal::INT).unwrap();
+    assert_eq!(eventually("the end", || container.0.try_wait().unwrap()).code(), Some(1));
+}
+
+#[test]
+fn a_member_at_a_terminal_is_not_asked_for_a_code_again() {
+    let listen = format!("--listen=127.0.0.1:{}", free_port());
+    let arguments = [&listen, "--resp=0", "--http=0", "--create"].map(str::to_owned).into();
+    let first = NodeProcess::launch(Launch { name: "ada".into(), arguments, ..Launch::default() });
+    let code = eventually("a code", || {
+        Some(first.output().split_once("enter the code ")?.1.split_once('\n')?.0.to_owned())
+    });
+    let mut member = NodeProcess::start_with("bob", &[first.listen], &["--join", &code]);
+    member.end();
+    let mut script = tool("script");
+    remove_settings(&mut script);
+    script.args(["-qfec", r#"exec "$PROGRAM" node --join --listen 0 --resp 0 --http 0"#, "said"]);
+    script.env("PROGRAM", PROGRAM).env("SHELL", "/bin/sh").current_dir(member.folder());
+    let _terminal = Process(script.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap());
+    eventually("the banner", || {
+        fs::read_to_string(member.folder().join("said")).ok().filter(|it| it.contains("dashboard"))
+    });
 }

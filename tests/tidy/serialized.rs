@@ -20,8 +20,10 @@ const NAMED_ROOTS: &[&str] = &[
     "ClusterRecord",
     "Declaration",
     "DeclaredLevels",
+    "GuardRecord",
     "InstanceRecord",
     "InvitationPayload",
+    "PasswordRecord",
     "Saved",
     "Table",
 ];

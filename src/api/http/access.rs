@@ -55,7 +55,7 @@ pub(super) enum Denial {
     Remote,
     #[error(
         "the node's password is required: pass --password-file FILE, or use HTTP Basic or Bearer \
-         authentication"
+         authentication. With client certificates and no password, it is http.token in the data directory"
     )]
     MissingPassword,
     #[error("wrong password: send the one in the node's --requirepass-file")]

@@ -70,16 +70,25 @@ impl HttpBody for StreamingBody {
 }
 
 /// Streams a backup of all shards. With `?local`, it covers only this node's replicas, even if they are damaged or
-/// stale. Aborts the connection if the backup cannot be completed.
+/// stale. With `?damaged`, it may read a salvaged directory. Aborts the connection if the backup cannot be completed.
 pub(super) async fn backup(node: &Node, caller: &Caller, query: &Query) -> Response<Body> {
+    let accepts_damage = query.only_flag("damaged") == Ok(true);
     let only_own_replicas = match query.only_flag("local") {
+        _ if accepts_damage => false,
         Ok(is_given) => is_given,
         Err(reason) => return text(StatusCode::BAD_REQUEST, reason),
     };
     let Some(permit) = caller.shared.download_permit() else { return too_many_downloads() };
     // Once the body has begun, the status code cannot change. So whatever can refuse the backup comes first.
     let prepared = if only_own_replicas { Ok(()) } else { catch_up::prepare(node.admin()).await };
-    match prepared.and_then(|()| node.begin_backup(only_own_replicas)) {
+    let has_damaged_shard =
+        prepared.is_ok() && !only_own_replicas && catch_up::has_damaged_shard(node.admin()).await;
+    match prepared.and_then(|()| node.begin_backup(only_own_replicas, has_damaged_shard)) {
+        Ok(backup) if backup.is_damaged && !only_own_replicas && !accepts_damage => text(
+            StatusCode::CONFLICT,
+            "a data directory was salvaged, so a backup may lack keys: keep your older backups, and ask for \
+             /backup?damaged\n",
+        ),
         Ok(backup) => {
             let chunks = stream::unfold(backup, |mut backup| async move {
                 let chunk = backup.next_piece().await.map_err(io::Error::other).transpose()?;

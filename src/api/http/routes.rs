@@ -13,7 +13,7 @@ use super::shared::Caller;
 use super::{bulk, dashboard, faults, metrics};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
-use crate::server::admin::diagnosis;
+use crate::server::admin::{diagnosis, ready};
 use crate::server::{
     AbsentMember, Agreement, Layout, LeaveError, MemberError, MemberState, MemberStatus, Node,
     SwitchOptions, SwitchReport,
@@ -37,7 +37,8 @@ const NO_INVITATION: &str = "this node has no secret to share: restart it with -
 
 /// The list of routes that a client other than a browser gets at `/`.
 const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
-    /ready       ok if clients should ask this node, 503 and the reason otherwise\n/status      status as JSON\n\
+    /ready       ok if the next node may be restarted, 503 and the reason otherwise\n\
+    /ready?clients  the same, and 503 unless this node serves keys\n/status      status as JSON\n\
     /members     the cluster's members\n\
     /shards      where the shards are; ?within=5s waits for moves to end\n\
     /agreement   whether all live peers hold the same data; ?within=5s waits for it\n\
@@ -153,7 +154,7 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
         }
         "/" => text(StatusCode::OK, INDEX),
         "/health" => text(StatusCode::OK, "ok\n"),
-        "/ready" => ready(node).await,
+        "/ready" => ready(node, query.pairs().any(|(name, _)| name == "clients")).await,
         "/status" => super::status::answer(node),
         "/members" => json(StatusCode::OK, &node.members()),
         "/shards" => match parse_within(query, Duration::ZERO) {
@@ -210,11 +211,12 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
 }
 
 /// Handles `/ready`. A node that is waiting for more nodes counts as ready, because some deployments start a node only
-/// once the previous one is ready.
-async fn ready(node: &Node) -> Response<Body> {
+/// once the previous one is ready. That does not hold for a load balancer, which asks `for_clients`.
+async fn ready(node: &Node, for_clients: bool) -> Response<Body> {
     let (unready_reason, diagnosis) = (node.unready().await, diagnosis::of(node.admin()));
     match unready_reason {
-        None if node.waits_to_begin().is_none() => text(StatusCode::OK, "ok\n"),
+        None if !ready::refuses_keys(node.admin()) => text(StatusCode::OK, "ok\n"),
+        None if for_clients => text(StatusCode::SERVICE_UNAVAILABLE, format!("{diagnosis}\n")),
         None => text(StatusCode::OK, format!("ok, but not serving clients yet\n{diagnosis}\n")),
         Some(reason) if diagnosis.is_serving() => {
             text(StatusCode::SERVICE_UNAVAILABLE, reason + "\n")

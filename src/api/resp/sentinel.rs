@@ -8,7 +8,7 @@
 //! A node is cut off if the members that it cannot reach may be serving clients without it (`Redis::is_cut_off`). In
 //! strong mode that means that it has no quorum or, in a partitioned cluster, that the unreachable members are a
 //! majority. In eventual mode it means that the unreachable members that may still be alive are a majority, and that
-//! clients may be able to reach one of them.
+//! clients may be able to reach one of them. A node that refuses all keys counts as cut off too.
 
 use std::net::SocketAddr;
 

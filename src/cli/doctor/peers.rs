@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures_lite::future;
 
 use super::{Finding, Health};
-use crate::cli::node::password;
+use crate::cli::node::guards;
 use crate::cli::settings::{LookOnLan, PeerAddress, Settings, parse};
 use crate::net::{LinkFailure, Membership, NodeIdentity, RefusedReason, Secret, Trial, invitation};
 use crate::protocol::wire::level::Levels;
@@ -196,7 +196,7 @@ fn build_trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
         settings.secret_file.is_some() || settings.peer.iter().flatten().any(is_remote);
     let secret = match read(settings.secret_file.as_deref())? {
         Some(secret) => secret,
-        None => password::read(&password::with_remembered(settings.clone()).ok()?)
+        None => guards::password(settings)
             .ok()?
             .map_or_else(Secret::public, |it| Secret::from_password(&it.0)),
     };
@@ -215,5 +215,6 @@ fn build_trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
             .and_then(ClusterRecord::read)
             .map_or(assumed_membership, |it| it.membership),
         accepts_any_cluster: settings.merge,
+        guards: guards::policy(settings),
     })
 }

@@ -25,6 +25,7 @@ use super::shutdown::Shutdown;
 use super::{Exit, invite, join, node};
 use crate::api::http::{HttpAccess, HttpListener};
 use crate::classroom::Site;
+use crate::net::Guards;
 use crate::net::invitation::Code;
 use crate::server::Cluster;
 
@@ -112,15 +113,16 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
     if args.class {
         return class::run(&args).await.unwrap_or_else(|exit| exit);
     }
-    let (settings, prints_join_code) = match Box::pin(resolve_settings(&args)).await {
-        Ok(resolved) => resolved,
-        Err(exit) => return exit,
-    };
-    let shutdown = match Shutdown::listen() {
+    let mut shutdown = match Shutdown::listen() {
         Ok(shutdown) => shutdown,
         Err(error) => return Exit::Failed.because(error),
     };
-    let cluster = match start(&settings).await {
+    let (settings, prints_join_code) =
+        match shutdown.interrupts(Box::pin(resolve_settings(&args))).await {
+            Ok(resolved) => resolved,
+            Err(exit) => return exit,
+        };
+    let cluster = match Box::pin(start(&settings)).await {
         Ok(cluster) => cluster,
         Err(exit) => return exit,
     };
@@ -183,12 +185,14 @@ async fn start(settings: &Settings) -> Result<Cluster, Exit> {
         }
         return Site::start_peers().await.map_err(|error| Exit::Failed.because(error));
     }
-    if node::password::with_remembered(settings.clone())?.password_file().is_some() {
-        return Err(Exit::Refused.because(
-            "the data directory has a password, and FaceTwit asks for none: pass another --data",
-        ));
+    let settings = node::guards::with_remembered(settings.clone())?;
+    let guards = node::guards::policy(&settings).active;
+    if guards != Guards::default() {
+        return Err(Exit::Refused.because(format!(
+            "the data directory has {guards}, which FaceTwit does not use: pass another --data"
+        )));
     }
-    let node = node::start(settings).await?;
+    let node = node::start(&settings).await?;
     if let Some(layout) = node.layout() {
         node.close().await;
         return Err(Exit::Usage.because(format!(

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::ServingNode;
 use super::last_directory::PreviousDirectory;
-use super::siblings;
+use super::{guards, siblings};
 use crate::cli::addresses::as_peers;
 use crate::cli::defaults::{DATA_DIRECTORY, HTTP_PORT, http_flag};
 use crate::cli::instance::Instance;
@@ -112,8 +112,8 @@ fn summary(serving: &ServingNode, settings: &Settings, is_new_directory: bool) -
         let (shards, replicas) = (layout.shards(), layout.replicas());
         format!("  shards {shards}, each on {replicas} of the nodes  (quorumor shards)\n")
     });
-    let redis_cli =
-        tls::redis_cli(settings.tls_cert_file.as_deref(), settings.tls_ca_cert_file.as_deref());
+    let [certificate, _, client_ca] = settings.tls_files();
+    let redis_cli = tls::redis_cli(certificate, client_ca);
     // Commands find the password file through the data directory, if there is one.
     let password = settings.password_file().filter(|_| settings.data_directory().is_none());
     let password = password.map(|file| quoted(&file.to_string_lossy()));
@@ -150,12 +150,13 @@ fn summary(serving: &ServingNode, settings: &Settings, is_new_directory: bool) -
 /// Describes who can use the Redis listener.
 fn redis_access(settings: &Settings, is_loopback: bool) -> &'static str {
     let is_unprotected = settings.protected_mode == Some(YesNo::No);
-    match (settings.password_file().is_some(), is_loopback) {
+    let guards = guards::policy(settings).active;
+    match (guards.password, is_loopback) {
         (true, _) => "password required",
-        (false, true) => "no password: this machine only",
-        (false, false) if is_unprotected && settings.tls_ca_cert_file.is_some() => {
+        (false, _) if guards.client_certificates && (is_loopback || is_unprotected) => {
             "client certificate required"
         }
+        (false, true) => "no password: this machine only",
         (false, false) if is_unprotected => "NO PASSWORD: open to anyone who can connect",
         (false, false) => "no password: clients of other machines are refused",
     }
@@ -164,9 +165,14 @@ fn redis_access(settings: &Settings, is_loopback: bool) -> &'static str {
 /// Describes who can use the HTTP listener.
 fn http_access(settings: &Settings, is_loopback: bool) -> &'static str {
     let is_unprotected = settings.protected_mode == Some(YesNo::No);
-    match (settings.password_file().is_some(), is_loopback) {
-        (true, _) if settings.http_auth != Some(HttpAuth::Remote) => {
+    let guards = guards::policy(settings).active;
+    let authenticates_local = settings.http_auth != Some(HttpAuth::Remote);
+    match (guards.password || guards.client_certificates, is_loopback) {
+        (true, _) if authenticates_local && guards.password => {
             "status is open; backup and admin need the password"
+        }
+        (true, _) if authenticates_local => {
+            "status is open; backup and admin need http.token in the data directory"
         }
         (true, true) => "this machine only, WITHOUT THE PASSWORD, because of --http-auth remote",
         (false, true) => "this machine only",

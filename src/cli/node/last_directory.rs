@@ -1,19 +1,27 @@
-//! Records the data directory that this user ran a node in last, so that a start in another folder can point to it.
+//! Records the data directory that this user ran a node in last, so that a start in another folder can point to it. A
+//! second record lists the directories that had a secret, which it still knows when their disk is missing.
 //!
-//! The record never selects a directory, and a node runs without it.
+//! The records never select a directory, and a node runs without them.
 
+use std::env;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
 
 use super::prepare::InvalidSetting;
 use super::{occupied, siblings};
-use crate::cli::Exit;
 use crate::cli::settings::Settings;
 use crate::cli::stored::JoinFiles;
+use crate::cli::{Exit, output_file};
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::storage::{self, Examined};
 use crate::system::{self, advice::quoted};
 use crate::text::{self, SMALL_FILE_BYTES_MAX, printable};
+
+const LAST_DIRECTORY: &str = "last-directory";
+/// One absolute path per line, the latest first.
+const MEMBER_DIRECTORIES: &str = "member-directories";
+
+/// How many directories with a secret are remembered.
+const MEMBER_DIRECTORIES_MAX: usize = 100;
 
 /// The previously used data directory, if it differs from the configured one.
 pub(in crate::cli) struct PreviousDirectory {
@@ -28,7 +36,7 @@ impl PreviousDirectory {
     pub(in crate::cli) fn find(settings: &Settings) -> Option<Self> {
         let current = [settings.data_directory()?, settings.first_directory()]
             .map(|it| it.canonicalize().ok());
-        let path = text::read(&record_path()?, SMALL_FILE_BYTES_MAX).ok()?;
+        let path = text::read(&record_path(LAST_DIRECTORY)?, SMALL_FILE_BYTES_MAX).ok()?;
         let recorded = Path::new(&path)
             .canonicalize()
             .ok()
@@ -44,32 +52,57 @@ impl PreviousDirectory {
     }
 }
 
-/// Refuses to make a new default directory for a node that has no secret, peer or sibling, if the recorded directory
-/// has a secret. The user most likely meant to start that member, and would write to a store that never reaches it.
+/// Refuses to make a new directory for a node that has no secret, peer or sibling, if the user most likely meant a
+/// member of a cluster, and would write to a store that never reaches it. That is so if a member's directory had the same
+/// name, or if the last directory has a secret and the user has named none.
 ///
-/// A recorded directory without a secret refuses nothing, or every second trial would be refused.
+/// A directory without a secret refuses nothing, or every second trial would be refused.
 pub(super) fn check_folder(settings: &Settings) -> Result<(), InvalidSetting> {
-    let is_plain_first_start = !settings.is_data_given
-        && settings.data_directory().is_some_and(is_new)
+    let is_alone = settings.secret_file.is_none()
         && settings.peer.iter().flatten().next().is_none()
         && !siblings::exist(settings);
-    let Some(previous) =
-        PreviousDirectory::find(settings).filter(|it| is_plain_first_start && it.is_preferred)
-    else {
+    if !is_alone || !settings.data_directory().is_some_and(is_new) {
         return Ok(());
-    };
+    }
     let here = settings.first_directory();
     let here = std::path::absolute(here).unwrap_or_else(|_| here.to_owned());
+    let name = settings.data_directory().and_then(Path::file_name);
+    let mut namesakes = member_directories();
+    namesakes.retain(|it| [name, here.file_name()].contains(&Path::new(it).file_name()));
+    namesakes.sort_by_key(|it| Path::new(it) != here);
+    let previous =
+        PreviousDirectory::find(settings).filter(|it| it.is_preferred && !settings.is_data_given);
+    let Some(member) = namesakes.into_iter().next().or(previous.map(|it| it.path)) else {
+        return Ok(());
+    };
     let command = |data: String| printable(&occupied::command_with(&[("--data", data)]));
+    let way_back = if is_new(Path::new(&member)) {
+        let record = record_path(MEMBER_DIRECTORIES).unwrap_or_default();
+        format!(
+            "That directory is missing or empty: mount its disk. To replace the disk, pass --join or --secret-file. \
+             To forget the member, delete its line in {}.",
+            printable(&record.to_string_lossy())
+        )
+    } else {
+        format!("To start that member:\n  {}", command(member.clone()))
+    };
     Err(InvalidSetting::new(
         Exit::Refused,
         format!(
-            "this folder has no data directory, and you last ran a member of a cluster in another one. Writes to a new \
-         node here would never reach that cluster.\nTo start that member:\n  {}\nTo start a separate, empty node:\n  {}",
-            command(previous.path),
-            command(here.display().to_string())
+            "{} has no data, and you have run a member of a cluster in {}. Writes to a new node here would never reach \
+             that cluster.\n{way_back}\nTo start a separate, empty node, pass --create, or another name:\n  {}",
+            printable(&here.to_string_lossy()),
+            printable(&member),
+            command(format!("{}-alone", here.display()))
         ),
     ))
+}
+
+/// Returns the directories that had a secret when a node last ran in them.
+fn member_directories() -> Vec<String> {
+    let text =
+        record_path(MEMBER_DIRECTORIES).and_then(|it| text::read(&it, SMALL_FILE_BYTES_MAX).ok());
+    text.unwrap_or_default().lines().filter(|it| !it.is_empty()).map(str::to_owned).collect()
 }
 
 /// Whether no node has run in a directory.
@@ -81,17 +114,25 @@ pub(super) fn is_new(data: &Path) -> bool {
 /// Records the node's directory in place of the previous one, unless that one `is_preferred`. Returns the previous one.
 pub(super) fn replace_record(settings: &Settings) -> Option<PreviousDirectory> {
     let previous = PreviousDirectory::find(settings);
+    // An in-memory node records nothing.
+    let (own, first) = (settings.data_directory()?, settings.first_directory());
     if !previous.as_ref().is_some_and(|it| it.is_preferred) {
-        // An in-memory node records nothing.
-        let (own, first) = (settings.data_directory()?, settings.first_directory());
-        write_record(if is_new(first) { own } else { first });
+        write_record(LAST_DIRECTORY, if is_new(first) { own } else { first }, str::to_owned);
+    }
+    if settings.secret_file.is_some() {
+        write_record(MEMBER_DIRECTORIES, own, |own| {
+            let others = member_directories().into_iter().filter(|it| it != own);
+            let all = [own.to_owned()].into_iter().chain(others).take(MEMBER_DIRECTORIES_MAX);
+            all.map(|line| line + "\n").collect()
+        });
     }
     previous
 }
 
-/// Writes the record. Returns `None` if it is not written, which callers ignore.
-fn write_record(data: &Path) -> Option<()> {
-    let (data, record_path) = (std::path::absolute(data).ok()?, record_path()?);
+/// Writes the record `name`, with the `contents` for the absolute path of `data`. Returns `None` if it is not written,
+/// which callers ignore.
+fn write_record(name: &str, data: &Path, contents: impl FnOnce(&str) -> String) -> Option<()> {
+    let (data, record_path) = (std::path::absolute(data).ok()?, record_path(name)?);
     // An experiment in the temporary folder must not replace the record of a permanent directory. Nor may the record be
     // written inside the data directory.
     let temporary_folders =
@@ -101,9 +142,10 @@ fn write_record(data: &Path) -> Option<()> {
         return None;
     }
     system::create_private_directory(record_path.parent()?).ok()?;
-    fs::write(record_path, data.to_str()?).ok()
+    let contents = contents(data.to_str()?);
+    output_file::write(&record_path, |file| file.write_all(contents.as_bytes())).ok()
 }
 
-fn record_path() -> Option<PathBuf> {
-    Some(system::state_directory()?.join("quorumor").join("last-directory"))
+fn record_path(name: &str) -> Option<PathBuf> {
+    Some(system::state_directory()?.join("quorumor").join(name))
 }

@@ -9,14 +9,14 @@ use std::path::Path;
 
 use bytesize::ByteSize;
 
-use super::{last_directory, password, siblings};
+use super::{guards, last_directory, siblings};
 use crate::api::http::{HttpAccess, HttpSettings};
 use crate::api::resp::tls::Tls;
 use crate::cli::defaults::DATA_DIRECTORY;
 use crate::cli::settings::{HttpAuth, OnOff, Settings, YesNo, parse, tls};
 use crate::cli::{Exit, stored};
 use crate::embed::INITIAL_VOTERS;
-use crate::embed::password::PlainPassword;
+use crate::embed::password::{self, PlainPassword};
 use crate::net::{self, Emulation, NodeIdentity, Secret};
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::config::{
@@ -30,6 +30,8 @@ use crate::server::{Layout, NodeConfig, StorageConfig};
 pub(in crate::cli) struct Prepared {
     pub(super) config: NodeConfig,
     pub(super) password: Option<PlainPassword>,
+    /// What stands in for the password in HTTP administration, if client certificates are the only guard.
+    pub(super) token: Option<PlainPassword>,
     pub(super) access: HttpAccess,
     pub(super) tls: Option<Tls>,
 }
@@ -78,7 +80,7 @@ impl Problems {
     }
 }
 
-/// Adds to `settings` what the other instances in the folder and the remembered password file decide, and notes what
+/// Adds to `settings` what the other instances in the folder and the remembered guards decide, and notes what
 /// forbids a start in this folder. `obtains_secret` says that `--create` or `--join` has yet to store a secret.
 pub(in crate::cli) fn complete(
     settings: Settings,
@@ -90,7 +92,7 @@ pub(in crate::cli) fn complete(
         problems.check("data", siblings::check_related(&settings));
         problems.check("data", last_directory::check_folder(&settings));
     }
-    let remembered = problems.check("password", password::with_remembered(settings.clone()));
+    let remembered = problems.check("password", guards::with_remembered(settings.clone()));
     let settings = remembered.unwrap_or(settings);
     if !obtains_secret {
         problems.check("secret", check_runs_alone_on_purpose(&settings));
@@ -104,13 +106,17 @@ pub(in crate::cli) fn prepare(
     obtains_secret: bool,
 ) -> Result<Prepared, Problems> {
     let mut problems = Problems::default();
-    let password = problems.check("password", password::read(settings));
-    let access = password
-        .as_ref()
-        .and_then(|password| problems.check("password", http_access(settings, password.as_ref())));
+    let password = problems.check("password", guards::password(settings));
+    let failed = |error: &dyn fmt::Display| InvalidSetting::new(Exit::Failed, error);
+    let active = guards::policy(settings).active;
+    let token = (active.client_certificates && !active.password)
+        .then(|| password::token(settings.data_directory()).map_err(|error| failed(&error)))
+        .and_then(|token| problems.check("password", token));
+    let access = password.as_ref().and_then(|password| {
+        problems.check("password", http_access(settings, password.as_ref().or(token.as_ref())))
+    });
     let tls = problems.check("tls", client_tls(settings));
     let config = node_config(settings, &mut problems);
-    let failed = |error: &dyn fmt::Display| InvalidSetting::new(Exit::Failed, error);
     let has_secret = obtains_secret || settings.secret_file.is_some();
     let exposure = setup::check_exposure(settings.listen(), has_secret);
     problems.check("secret", exposure.map_err(|error| failed(&error)));
@@ -122,7 +128,7 @@ pub(in crate::cli) fn prepare(
     problems.check("settings", check_ready_file(settings));
     match (config, password, access, tls) {
         (Some(config), Some(password), Some(access), Some(tls)) if problems.0.is_empty() => {
-            Ok(Prepared { config, password, access, tls })
+            Ok(Prepared { config, password, token, access, tls })
         }
         _ => Err(problems),
     }
@@ -176,7 +182,9 @@ fn node_config(settings: &Settings, problems: &mut Problems) -> Option<NodeConfi
         consistency_flag: settings.consistency,
         initial_voters: settings.voters.is_none().then_some(INITIAL_VOTERS),
         peer_hosts: settings.peer.iter().flatten().map(|it| (it.host.clone(), it.port)).collect(),
-        is_invited: settings.data_directory().is_some_and(crate::embed::joined::was_invited),
+        referral: crate::embed::joined::referral(settings.data_directory(), config.discovery),
+        guards: Some(guards::policy(settings)),
+        guard_record: Some(guards::record(settings)),
         advertise: problems.check("settings", advertised_address(settings)).flatten(),
         clock: settings.clock.unwrap_or_default(),
         second_secret: problems.check("secret", second_secret(settings)).flatten(),
@@ -331,11 +339,12 @@ fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, InvalidS
 }
 
 pub(super) fn client_tls(settings: &Settings) -> Result<Option<Tls>, InvalidSetting> {
-    let (certificate, key) = (settings.tls_cert_file.as_deref(), settings.tls_key_file.as_deref());
-    tls::load(certificate, key, settings.tls_ca_cert_file.as_deref()).map_err(InvalidSetting::usage)
+    let [certificate, key, client_ca] = settings.tls_files();
+    tls::load(certificate, key, client_ca)
+        .map_err(|why| InvalidSetting::usage(format!("{why}. `--tls-cert-file none` removes TLS")))
 }
 
-/// Returns the rules on who needs the password. The Redis listener uses them too.
+/// Returns the rules on who needs the password.
 fn http_access(
     settings: &Settings,
     password: Option<&PlainPassword>,

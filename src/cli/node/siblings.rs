@@ -23,6 +23,7 @@ use crate::cli::instance::Instance;
 use crate::cli::settings::{PeerAddress, Settings};
 use crate::cli::stored::{self, JoinFiles};
 use crate::embed::PEER_PORT;
+use crate::embed::joined::COPIED_HEADING;
 use crate::embed::password::PasswordRecord;
 use crate::protocol::model::id::NodeId;
 use crate::server::Node;
@@ -192,7 +193,7 @@ pub(super) fn copy_secret(settings: &Settings) -> Result<(), Exit> {
         && let Some(shared) = settings_to_inherit(settings).filter(|it| it.secret_file.is_some())
     {
         // Store the secret and the shared settings in this node's directory, as `--create` does.
-        stored::store_secret_and_settings(&settings.clone().or(shared), stored::NO_HEADING)?;
+        stored::store_secret_and_settings(&settings.clone().or(shared), COPIED_HEADING)?;
     }
     Ok(())
 }
@@ -252,8 +253,8 @@ fn warn_about_siblings(settings: &Settings) {
 pub(super) fn announce(node: &Node, settings: &Settings) {
     warn_about_siblings(settings);
     // An in-memory node has no directory to write to.
-    let Some(durable) = &node.home().durable else { return };
-    let (directory, mut listen) = (durable.journal.directory(), node.address());
+    let Some(directory) = node.directory() else { return };
+    let mut listen = node.address();
     if listen.ip().is_unspecified() {
         listen.set_ip(Ipv4Addr::LOCALHOST.into());
     }

@@ -31,6 +31,7 @@ use crate::protocol::model::config::{Durability, Strategy};
 use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::VOTERS_MAX;
 use crate::server::Layout;
+use crate::server::config::guard_record::named_file;
 use crate::server::requests::policy::ConditionalWrites;
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
@@ -254,7 +255,8 @@ pub struct Settings {
     #[serde(deserialize_with = "file::path")]
     pub(super) requirepass_file: Option<PathBuf>,
 
-    /// A PEM certificate chain. With it, the Redis listener accepts only TLS.
+    /// A PEM certificate chain. With it, the Redis listener accepts only TLS. The data directory remembers the
+    /// paths of the TLS files; `none` removes TLS.
     #[arg(long, value_name = "FILE", env = "QUORUMOR_TLS_CERT_FILE", value_parser = parse::path())]
     #[serde(deserialize_with = "file::path")]
     pub(super) tls_cert_file: Option<PathBuf>,
@@ -264,7 +266,8 @@ pub struct Settings {
     #[serde(deserialize_with = "file::path")]
     pub(super) tls_key_file: Option<PathBuf>,
 
-    /// PEM authorities; Redis clients must then present a certificate from one of them.
+    /// PEM authorities; Redis clients must then present a certificate from one of them, and HTTP administration the
+    /// password or the data directory's http.token. `none` removes that.
     #[arg(long, value_name = "FILE", env = "QUORUMOR_TLS_CA_CERT_FILE", value_parser = parse::path())]
     #[serde(deserialize_with = "file::path")]
     pub(super) tls_ca_cert_file: Option<PathBuf>,
@@ -423,7 +426,9 @@ impl FromStr for PeerAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if let Some(port) = parse::port_only(text)? {
+        if text.trim().contains(char::is_whitespace) {
+            return Err(format!("{text:?} has a space: separate several peers with commas"));
+        } else if let Some(port) = parse::port_only(text)? {
             return Err(format!("{text:?} has no host: use HOST:{port}, such as localhost:{port}"));
         }
         parse::host_and_port(text, PEER_PORT).map(|(host, port)| Self { host, port })
@@ -541,7 +546,13 @@ impl Settings {
 
     /// The password file, unless there is none or the user has removed it.
     pub(super) fn password_file(&self) -> Option<&Path> {
-        self.requirepass_file.as_deref().filter(|file| *file != Path::new("none"))
+        named_file(self.requirepass_file.as_deref())
+    }
+
+    /// The TLS certificate, its key and the clients' authorities, without those that the user has removed.
+    pub(super) fn tls_files(&self) -> [Option<&Path>; 3] {
+        [&self.tls_cert_file, &self.tls_key_file, &self.tls_ca_cert_file]
+            .map(|it| named_file(it.as_deref()))
     }
 
     /// The data directory, unless the node runs in memory.

@@ -46,15 +46,10 @@ impl Builder {
 
     /// Returns the secret, and fills in the settings that come with it.
     pub(super) async fn obtain_secret(&mut self) -> Result<Option<Secret>, Error> {
+        let given =
+            self.secret_file.as_deref().map(Secret::read).transpose().map_err(Error::start)?;
         let code = match self.enrollment.clone() {
-            None => {
-                return self
-                    .secret_file
-                    .as_deref()
-                    .map(Secret::read)
-                    .transpose()
-                    .map_err(Error::start);
-            }
+            None => return Ok(given),
             Some(Enrollment::Create) => None,
             Some(Enrollment::Join(code)) => Some(code.map_err(Error::Invalid)?),
         };
@@ -65,7 +60,7 @@ impl Builder {
         if let Some(data) = data.as_deref().filter(|it| JoinFiles::JOINED.secret_file(it).exists())
             && (code.is_none() || JoinFiles::JOINED.has_line(data, &code_line))
         {
-            return self.resume(data).map(Some);
+            return self.resume(data).map(|stored| given.or(Some(stored)));
         }
         // Check the directory first, so that a failure does not use up the code.
         let directory = data
@@ -80,7 +75,7 @@ impl Builder {
                 // directory.
                 let is_new = directory.as_ref().is_none_or(|it| !it.has_journal().unwrap_or(true));
                 (
-                    Secret::generate().map_err(Error::start)?,
+                    given.map_or_else(Secret::generate, Ok).map_err(Error::start)?,
                     self.shared_toml(layout.filter(|_| is_new)),
                 )
             }
@@ -133,7 +128,10 @@ impl Builder {
             "already belongs to a cluster: start without the code to stay in it, or join with a new `data_dir`"
         } else if is_joining && is_used && !self.allows_merge {
             "already has data: join with a new `data_dir`, or set `merge` to bring the data along"
-        } else if !is_joining && ClusterRecord::read(data).is_some_and(|it| it.had_secret()) {
+        } else if !is_joining
+            && self.secret_file.is_none()
+            && ClusterRecord::read(data).is_some_and(|it| it.had_secret())
+        {
             "belongs to a cluster with a secret: pass that with `secret_file`, or use a new `data_dir`"
         } else if !joined::can_protect_secret(data).map_err(Error::start)? {
             "is on a drive that cannot hide the secret from other accounts: use a `data_dir` in your home folder"
@@ -160,9 +158,10 @@ impl Builder {
             joined::redeem(code, &self.name, Vec::from_iter(this_machine), peer_addresses, lan)
                 .await
                 .map_err(Error::start)?;
-        if admission.has_password && self.password.is_none() && self.redis.or(self.http).is_some() {
+        let is_open = self.password.is_none() && self.redis.or(self.http).is_some();
+        if admission.has_password && is_open && !self.is_unguarded {
             return Err(Error::Invalid(
-                "the inviter guards the data with a password: set `password`, or open no `redis` or `http` listener".to_owned(),
+                "the inviter guards the data with a password: set `password` or `unguarded`, or open no `redis` or `http` listener".to_owned(),
             ));
         }
         Ok(admission)

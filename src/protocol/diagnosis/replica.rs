@@ -6,7 +6,6 @@
 use super::{Action, Finding, Members, Service, is_or_are};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::startup::Referral;
-use crate::protocol::model::id::ShardId;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
 use crate::protocol::shard::Shard;
@@ -46,23 +45,21 @@ pub(super) fn check_stopped(shard: &Shard) -> Option<Finding> {
 /// Returns a finding if the node waits for its first peer. A node that may be the first of a new strong or
 /// partitioned cluster gets none, because the number of nodes that it needs says more.
 pub(super) fn check_first_peer(shard: &Shard) -> Option<Finding> {
-    const INVITED: &str = "this node has joined a cluster, but has reached none of its members";
     let (description, advice) = match shard.pending_referral()? {
         _ if shard.has_forgotten_mode() => (
             "this node has lost the record of its voters, and has reached no member that knows them",
             "Start another member. If there is none, `quorumor mode eventual` goes on with the salvaged data",
         ),
-        Referral::Peer if shard.awaits_strong() => return None,
+        Referral::Peer if shard.awaits_strong() && shard.strong_status().missing_to_start > 0 => {
+            return None;
+        }
         Referral::Peer => (
             "this node is empty, and has reached none of its peers",
             "Check this node's network, or start a peer. If the cluster is new, `quorumor mode eventual` \
              begins it with this node alone",
         ),
-        Referral::Invitation if shard.config().shard == ShardId::CONTROL => {
-            (INVITED, "Start a member, or run `quorumor doctor` to see whether UDP is blocked")
-        }
         Referral::Invitation => (
-            INVITED,
+            "this node has joined a cluster, but has reached none of its members",
             "Start a member, or run `quorumor doctor` to see whether UDP is blocked. If the cluster is \
              gone, `quorumor mode eventual` goes on without it",
         ),
@@ -75,7 +72,7 @@ pub(super) fn check_clock(shard: &Shard) -> Option<Finding> {
     shard.clock_doubt().map(|_| Finding {
         service: Service::Degraded,
         description:
-            "this node's clock disagrees with its peers', so it refuses writes that depend on a TTL"
+            "this node's clock disagrees with its peers', so it refuses commands that depend on a TTL"
                 .to_owned(),
         action: Some(Action::Other("Correct the wrong clock (NTP)")),
     })

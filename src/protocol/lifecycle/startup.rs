@@ -64,7 +64,8 @@ pub(crate) struct Launch {
 /// How the operator has referred a node to other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Referral {
-    /// It has a peer address other than its own. Those peers may be as new as this node.
+    /// It has a peer address other than its own, or looks for peers with a secret that it has not made. Those peers may
+    /// be as new as this node.
     Peer,
     /// It has redeemed an invitation, so its cluster exists already.
     Invitation,

@@ -46,6 +46,8 @@ pub(crate) enum StrongInput<'a> {
     Call(Requester, Call),
     /// An operator asks for a mode.
     Switch(Token, &'a SwitchOrder),
+    /// An operator ends a control shard's wait for its first peer.
+    BeginAlone,
 
     /// A peer's strong-mode message.
     Message(Sender, StrongMessage),

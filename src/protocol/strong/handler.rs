@@ -132,6 +132,7 @@ impl InputHandler<'_> {
                 }
                 self.with_control(|control, cx| control.switch.request(cx, token, order));
             }
+            In::BeginAlone => self.with_control(|control, cx| control.switch.begin_alone(cx)),
 
             In::Message(from, message) => self.receive(from, message),
             In::PeerGeneration(from, handshake) => self.on_peer_generation(from, handshake),

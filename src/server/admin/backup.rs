@@ -31,8 +31,9 @@ use serde::{Deserialize, Serialize};
 
 use self::collect::Collector;
 use super::Admin;
-use crate::net::{IdentityError, NodeIdentity};
+use crate::net::{Guards, IdentityError, NodeIdentity};
 use crate::protocol::cluster::layout::Layout;
+use crate::protocol::command::operation::{Answer, Keys, Operation};
 use crate::protocol::lifecycle::restore::{
     BackedUp, BackupHistory, RestoreRefused, Restored, cells,
 };
@@ -40,6 +41,7 @@ use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::store::Cursor;
 use crate::protocol::strong::BackupSource;
 use crate::protocol::wire::record::{Append, BACKUP_RECORD_VERSION, RecordError};
+use crate::server::config::guard_record::GuardRecord;
 use crate::server::host::identity::IDENTITY_BLOB;
 use crate::server::rpc::transfer::Slice;
 use crate::storage::{
@@ -58,6 +60,8 @@ const READ_BYTES: usize = 256 * 1024;
 const UNFINISHED_FOLDER: &str = "quorumor.restoring";
 
 const LOCAL_ADVICE: &str = "`quorumor backup --local` copies only what this node holds";
+
+const DAMAGE_WARNING: &str = "the backup may lack what a damaged data directory has lost";
 
 /// A backup's metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -91,6 +95,10 @@ struct Description<'a> {
     /// Why the backup may lack data.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
+    /// Whether it comes from a salvaged directory, so that it must not replace an older backup.
+    damaged: bool,
+    /// The guards of the node that made it.
+    guards: Guards,
 }
 
 /// The fields of a [`Description`] that a restore reads besides `About`. All have defaults, because version 0.1.0 did
@@ -104,6 +112,17 @@ struct Provenance {
     #[cfg(feature = "cli")]
     #[serde(default)]
     warning: Option<String>,
+    #[cfg(feature = "cli")]
+    #[serde(default)]
+    damaged: bool,
+    #[serde(default)]
+    guards: Guards,
+}
+
+/// Whether a backup's description says that it comes from a salvaged directory.
+#[cfg(feature = "cli")]
+pub(crate) fn is_damaged(description: &[u8]) -> bool {
+    serde_json::from_slice::<Provenance>(description).is_ok_and(|it| it.damaged)
 }
 
 /// The warning in a backup's description, if the node that made it may have lacked data.
@@ -124,6 +143,8 @@ pub struct Backup {
     collector: Option<Collector>,
     /// How often the node had resynced when the version vector was copied. A further resync aborts the backup.
     resync_count: u64,
+    /// Whether it reads a salvaged directory.
+    pub(crate) is_damaged: bool,
 }
 
 /// Keeps a node running while its backup or restore lasts.
@@ -320,15 +341,24 @@ fn reachable_nodes(admin: &Admin, nodes: impl Iterator<Item = NodeId>) -> Vec<No
 
 impl Backup {
     /// Begins a backup of all shards, or with `only_own_replicas` of those that this node has.
+    /// `has_damaged_shard` is the result of the function of that name.
     pub(crate) fn begin(
         admin: &Arc<Admin>,
         only_own_replicas: bool,
+        has_damaged_shard: bool,
         node: NodeKeepAlive,
     ) -> Result<Self, BeginBackupError> {
         let (layout, config) = (admin.host.layout, &admin.host.config);
         let collector = layout.map(|_| Collector::new(Arc::clone(admin), only_own_replicas));
         let is_unpartitioned = collector.is_none();
-        let warning = fitness::check(admin, is_unpartitioned, only_own_replicas)?;
+        let mut warning = fitness::check(admin, is_unpartitioned, only_own_replicas)?;
+        let reads_own_replicas = is_unpartitioned || only_own_replicas;
+        let damaged = has_damaged_shard || reads_own_replicas && fitness::is_damaged(admin);
+        if damaged {
+            warning = Some(
+                warning.map_or(DAMAGE_WARNING.to_owned(), |it| format!("{DAMAGE_WARNING}; {it}")),
+            );
+        }
         if is_unpartitioned && !only_own_replicas {
             fitness::check_not_blocked(admin)?;
         }
@@ -348,7 +378,9 @@ impl Backup {
             taken_unix: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs()),
         };
         let shards = collector.as_ref().map(Collector::shards);
-        let description = Description { about: &about, source, layout, shards, warning };
+        let guards = config.guard_record.as_ref().map(|it| it.required).unwrap_or_default();
+        let description =
+            Description { about: &about, source, layout, shards, warning, damaged, guards };
         let json = serde_json::to_vec(&description).expect("strings and numbers can be encoded");
         let mut backup_id = [0; 16];
         getrandom::fill(&mut backup_id).map_err(|error| BeginBackupError::Random(error.into()))?;
@@ -361,6 +393,7 @@ impl Backup {
             next,
             collector,
             resync_count: 0,
+            is_damaged: damaged,
         })
     }
 
@@ -438,9 +471,29 @@ impl Restore {
     pub async fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         self.decoder.push(bytes);
         while let Some((_, cells)) = self.decoder.next_piece()? {
+            if self.counts == Restored::default() {
+                self.check_guards().await?;
+            }
             self.admin.procedures.restore(&self.admin, cells, &mut self.counts).await?;
         }
         Ok(())
+    }
+
+    /// Refuses a guarded backup at an empty node that would serve it openly, unless its operator has chosen that.
+    async fn check_guards(&self) -> Result<(), RestoreError> {
+        let undecided = self.admin.host.config.guards.unwrap_or_default().undecided;
+        let Some(missing) = self.decoder.provenance.guards.shared_with(undecided) else {
+            return Ok(());
+        };
+        let size = self.admin.requests.execute(Operation::Keys(Keys::Size)).await;
+        if matches!(size.answer, Ok(Answer::Integer(1..))) {
+            return Ok(());
+        }
+        let reason = format!(
+            "the backup's data was guarded with {missing}, so restart the nodes with {}",
+            missing.advice()
+        );
+        Err(RestoreError::Unwritable { reason })
     }
 
     /// Returns the counts of the cells processed so far.
@@ -606,6 +659,7 @@ fn write_directory(
     provenance.source.fork(generation_id, extent.epoch, &extent.vector, &mut append);
     writer.write(&append.records)?;
     writer.finish()?;
+    GuardRecord { required: provenance.guards, ..GuardRecord::default() }.write(&directory)?;
     journal.close();
     Ok(summary)
 }

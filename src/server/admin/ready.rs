@@ -25,7 +25,7 @@ use crate::protocol::cluster::readiness::{self, Readiness};
 use crate::protocol::command::operation::{Keys, Mode, Operation};
 use crate::protocol::lifecycle::resync::LONELY_MAX;
 use crate::protocol::lifecycle::startup::Referral;
-use crate::protocol::model::replica_state::ServiceState;
+use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::server::placement::Router as _;
 use crate::server::replica::Replica;
 use crate::server::replica::list::Replicas;
@@ -78,6 +78,14 @@ pub(crate) async fn unready_reason(admin: &Admin) -> Option<String> {
         first_reason = first_reason.or(check.await);
     }
     first_reason
+}
+
+/// Whether the node refuses all requests for keys until it meets other nodes, or an operator acts. It may be ready even
+/// so, to let the next node start, but must attract no clients.
+pub(crate) fn refuses_keys(admin: &Admin) -> bool {
+    let service = admin.replicas.home.state().service;
+    matches!(service, ServiceState::Halted | ServiceState::Wait(Wait::FirstPeer | Wait::Superseded))
+        || admin.procedures.waits_to_begin().is_some()
 }
 
 /// Checks the start-up of a node without `--shards`.

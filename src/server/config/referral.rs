@@ -19,8 +19,8 @@ const LOOKUP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the node's referral. A name that cannot be resolved in time counts as another node's.
 pub(crate) async fn find(config: &NodeConfig) -> Option<Referral> {
-    if config.is_invited {
-        return Some(Referral::Invitation);
+    if config.referral.is_some() {
+        return config.referral;
     }
     let addresses = config.peers.iter().map(|peer| (peer.ip().to_string(), peer.port()));
     let mut peers: Vec<_> = addresses.chain(config.peer_hosts.iter().cloned()).collect();

@@ -42,6 +42,7 @@ impl Parts {
             second_secret,
             membership,
             accepts_any_cluster: config.merge,
+            guards: config.guards,
         };
         let net = Net::open(link_config, policy, config.allow_faults, Arc::new(handler))?;
         for peer in &config.peers {

@@ -25,6 +25,7 @@ use crate::server::host::counters::MessageCount;
 use crate::server::host::listeners::Listener;
 use crate::server::host::stopping::GaveWay;
 use crate::server::host::wall;
+use crate::server::measure::clients;
 use crate::server::replica::guard::ShardGuard;
 use crate::server::replica::queries::Agreement;
 use crate::storage::Stopped;
@@ -286,7 +287,14 @@ impl Node {
         to: Mode,
         options: &SwitchOptions,
     ) -> Result<SwitchReport, MemberError> {
-        mode::switch(self.admin(), to, options).await
+        let mut report = mode::switch(self.admin(), to, options).await?;
+        if to == Mode::Eventual
+            && matches!(report.outcome, "done" | "possible")
+            && let Some(caution) = clients::switch_caution(self.admin()).await
+        {
+            report.text += &format!(". {caution}");
+        }
+        Ok(report)
     }
 
     /// After a switch was refused as `unreachable`, returns the members to leave out so that another attempt can
@@ -318,14 +326,18 @@ impl Node {
     /// # Errors
     /// When this node knows that its copy is partial, when it has no quorum in strong mode, or when the system gives no random numbers.
     pub fn backup(&self) -> Result<Backup, BackupRefused> {
-        let only_own_replicas = false;
-        Ok(self.begin_backup(only_own_replicas)?)
+        let (only_own_replicas, has_damaged_shard) = (false, false);
+        Ok(self.begin_backup(only_own_replicas, has_damaged_shard)?)
     }
 
     /// Like [`Node::backup`]. With `only_own_replicas`, it reads this node's replicas even if they are damaged or
     /// stale.
-    pub(crate) fn begin_backup(&self, only_own_replicas: bool) -> Result<Backup, BeginBackupError> {
-        Backup::begin(self.admin(), only_own_replicas, Arc::clone(&self.0) as _)
+    pub(crate) fn begin_backup(
+        &self,
+        only_own_replicas: bool,
+        has_damaged_shard: bool,
+    ) -> Result<Backup, BeginBackupError> {
+        Backup::begin(self.admin(), only_own_replicas, has_damaged_shard, Arc::clone(&self.0) as _)
     }
 
     /// Begins to restore a backup into this node, by the rules of `protocol::lifecycle::restore`.

@@ -24,7 +24,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::roster::State;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::wire::outcome::{Failure, Outcome};
-use crate::server::admin::diagnosis;
+use crate::server::admin::{diagnosis, ready};
 use crate::server::rpc::redis::{Request, Response};
 use crate::task;
 
@@ -79,11 +79,15 @@ enum ListenerAddress {
 impl Redis {
     /// Whether this node is cut off, so that its clients are better off elsewhere. That is the case:
     ///
+    /// - if it refuses all keys, as while it waits for its first peer;
     /// - in strong mode without partitioning, if this node does not reach the voters that it needs;
     /// - in strong mode in a partitioned cluster, if the absent members are a majority;
     /// - in eventual mode, if the absent members that may be alive are a majority, and one of them may have a listener
     ///   that clients can reach.
     pub(crate) async fn is_cut_off(&self) -> bool {
+        if ready::refuses_keys(&self.admin) {
+            return true;
+        }
         let is_strong = self.admin.requests.router.mode() == Mode::Strong;
         if is_strong && self.host.layout.is_none() {
             return !self.admin.replicas.home.lock().shard().reaches_voters();

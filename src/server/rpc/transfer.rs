@@ -26,6 +26,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(50);
 /// frame of a link.
 const SLICE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - (128 << 10);
 
+/// The first wire level with `Request::IsDamaged`.
+pub(crate) const DAMAGE_LEVEL: u8 = 32;
+
 /// A request to a replica. If the request or its answer is lost, the caller times out.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -36,6 +39,8 @@ pub(crate) enum Request {
     Slice(StoreId, Cursor),
     /// Records to restore durably.
     Restore(ByteBuf),
+    /// Asks whether the replica has lost part of its journal. Needs wire level `DAMAGE_LEVEL`.
+    IsDamaged,
 }
 
 /// The answer to a [`Request`].
@@ -46,6 +51,7 @@ pub(crate) enum Response {
     Restored(Progress),
     /// The node has no replica of the shard.
     Absent,
+    IsDamaged(bool),
 }
 
 /// Identifies a replica's store by its origin and its number of resyncs. It changes when the replica restarts or
@@ -85,7 +91,11 @@ pub(crate) struct Progress {
 
 impl Request {
     pub(crate) fn time_limit(&self) -> Duration {
-        if matches!(self, Self::Describe { .. }) { DESCRIBE_TIMEOUT } else { CALL_TIMEOUT }
+        if matches!(self, Self::Describe { .. } | Self::IsDamaged) {
+            DESCRIBE_TIMEOUT
+        } else {
+            CALL_TIMEOUT
+        }
     }
 }
 

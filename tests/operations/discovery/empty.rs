@@ -40,12 +40,13 @@ fn next_id(world: &World, machine: &str) -> String {
     world.ask(machine, "INCR id")
 }
 
-fn replace_a_disk_while_the_cable_is_out(layout: &[&str], cause: &str) {
+const PEERS: &str = "--peer=10.77.0.1,10.77.0.2,10.77.0.3";
+
+fn replace_a_disk_while_the_cable_is_out(flags: &[&str], cause: &str) {
     let mut world = lan(&NAMES);
-    let flags = [layout, &["--peer=10.77.0.1,10.77.0.2,10.77.0.3"]].concat();
     // As an orchestrator does, start each node only when the previous one is ready.
     for name in NAMES {
-        world.start(name, "secret", &flags);
+        world.start(name, "secret", flags);
         await_readiness(&world, name, "200");
     }
     eventually("strong mode", || {
@@ -55,11 +56,11 @@ fn replace_a_disk_while_the_cable_is_out(layout: &[&str], cause: &str) {
     world.stop("cyd");
     fs::remove_dir_all(world.folder.path().join("cyd")).unwrap();
     world.lan.plug("cyd", None);
-    world.start("cyd", "secret", &flags);
+    world.start("cyd", "secret", flags);
     await_readiness(&world, "cyd", "200");
     assert_refuses(&world, "cyd", cause);
     world.stop("cyd");
-    world.start("cyd", "secret", &[&flags[..], &["--consistency=eventual"]].concat());
+    world.start("cyd", "secret", &[flags, &["--consistency=eventual"]].concat());
     assert_refuses(&world, "cyd", cause);
     world.lan.plug("cyd", Some("lan"));
     assert_eq!(next_id(&world, "cyd"), ":2");
@@ -67,18 +68,39 @@ fn replace_a_disk_while_the_cable_is_out(layout: &[&str], cause: &str) {
 
 #[test]
 fn a_new_disk_without_a_cable_serves_nothing() {
+    replace_a_disk_while_the_cable_is_out(&[PEERS], "has reached none of its peers");
+}
+
+#[test]
+fn a_new_disk_without_a_cable_waits_for_discovered_peers_too() {
     replace_a_disk_while_the_cable_is_out(&[], "has reached none of its peers");
+    replace_a_disk_while_the_cable_is_out(&["--shards=4"], "CLUSTERDOWN");
+}
+
+#[test]
+fn the_node_that_has_created_the_cluster_serves_alone() {
+    let mut world = lan(&NAMES);
+    world.start("ada", "secret", &["--create"]);
+    world.stop("ada");
+    world.start("ada", "secret", &[]);
+    world.set("ada", "k");
+    world.start("bob", "secret", &[]);
+    eventually("the key", || (world.ask("bob", "EXISTS k") == ":1").then_some(()));
 }
 
 #[test]
 fn a_new_disk_without_a_cable_serves_no_shard() {
-    replace_a_disk_while_the_cable_is_out(&["--shards=4"], "CLUSTERDOWN");
+    replace_a_disk_while_the_cable_is_out(&[PEERS, "--shards=4"], "CLUSTERDOWN");
 }
 
 /// Bob and cyd redeem their codes over TCP, and then reach only each other.
 fn join_while_udp_is_blocked(layout: &[&str]) {
     let mut world = lan(&NAMES);
-    world.start("ada", "secret", &[layout, &["--consistency=strong", "--voters=1"]].concat());
+    world.start(
+        "ada",
+        "secret",
+        &[layout, &["--create", "--consistency=strong", "--voters=1"]].concat(),
+    );
     eventually("the first id", || (world.ask("ada", "SET id 1") == "+OK").then_some(()));
     let nft = |world: &World, rules: &str| succeed(world.on("ada", "nft".as_ref()).arg(rules));
     nft(
@@ -119,6 +141,6 @@ fn invited_nodes_form_no_partitioned_cluster_of_their_own() {
 fn a_node_that_is_its_only_peer_serves() {
     let mut world = lan(&["ada"]);
     fs::write(world.folder.path().join("hosts"), "127.0.0.1 localhost\n10.77.0.1 ada\n").unwrap();
-    world.start("ada", "secret", &["--peer=ada,localhost,10.77.0.1"]);
+    world.start("ada", "secret", &["--discovery=off", "--peer=ada,localhost,10.77.0.1"]);
     world.set("ada", "k");
 }

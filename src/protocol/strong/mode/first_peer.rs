@@ -6,7 +6,8 @@
 //! because flags stay in unit files. Only these do:
 //!
 //! - **A peer's handshake.** The peer may be waiting too, or new nodes that share one list of peers would never begin.
-//! - **An operator's request for eventual mode.** It is stored, like a declined strong start.
+//! - **An operator's request for eventual mode.** It is stored, like a declined strong start. A control shard stays
+//!   strong, and may then begin alone.
 //!
 //! An invited node knows that its cluster exists, so other invited nodes that still wait must not end its wait. It
 //! therefore sends no handshake while it waits. Two such nodes never enter each other's roster, so they also wait after
@@ -60,6 +61,13 @@ impl Switch {
         if !self.has_forgotten_mode(cx.view()) && self.end_first_peer_wait(cx) {
             // This peer may not know the mode either. Give the other links as long to come up as after a start.
             self.knowledge = ModeKnowledge::at_start(cx.state.config());
+        }
+    }
+
+    /// Ends the wait of a control shard at an operator's request.
+    pub(crate) fn begin_alone(&mut self, cx: &mut Context<'_>) {
+        if !self.has_forgotten_mode(cx.view()) && self.end_first_peer_wait(cx) {
+            self.flag_switch.may_begin_alone = true;
         }
     }
 

@@ -49,6 +49,8 @@ const FURTHER_NODES_WAIT: Duration = Duration::from_secs(1);
 pub(super) struct FlagSwitch {
     /// Whether an operator chose eventual mode before the first strong epoch.
     pub(super) is_declined: bool,
+    /// Whether an operator has let a control shard begin without the node's peers.
+    pub(super) may_begin_alone: bool,
     /// The warning about an ignored flag that was logged last.
     pub(super) logged_warning: String,
     /// When `request_switch` (in `flag`) first ran. If the roster does not know since when a member is away, it counts
@@ -91,7 +93,9 @@ impl Switch {
     pub(crate) fn announced_start(&self, view: View<'_>) -> Start {
         // `alone_after` is how long a node looks for peers before it begins strong mode alone. A node with configured
         // peers has `None`, and never begins alone.
-        let members_min = if view.state.config().alone_after.is_none() { 2 } else { 1 };
+        let needs_peer =
+            view.state.config().alone_after.is_none() && !self.flag_switch.may_begin_alone;
+        let members_min = if needs_peer { 2 } else { 1 };
         let voters = view
             .launch()
             .and_then(|it| it.initial_voter_count)
@@ -144,8 +148,10 @@ impl Switch {
         let members_present = gossiping_members(cx.view()).len();
         // A node without configured peers looks for other nodes for `alone_after` before it begins alone. They may
         // already have a log, and a second log could never merge with it.
-        let may_be_alone =
+        let has_searched =
             cx.state.config().alone_after.is_some_and(|pause| cx.now.since(awaits_since) >= pause);
+        let may_be_alone =
+            self.flag_switch.may_begin_alone || has_searched && self.pending_referral.is_none();
         let has_enough_members =
             members_present >= members_needed && (members_present > 1 || may_be_alone);
         let enough_members_since = self.flag_switch.enough_members_since.unwrap_or(cx.now);

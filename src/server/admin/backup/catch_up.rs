@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 
 use async_std::future::timeout;
 
-use super::{BeginBackupError, Collector, fitness, transfer};
+use super::{BeginBackupError, Collector, fitness, serving_replicas, transfer};
+use crate::protocol::cluster::layout::Layout;
 use crate::protocol::command::operation::{Keys, Mode, Operation};
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::version::VersionVector;
 use crate::server::admin::members::MemberState;
 use crate::server::admin::{Admin, diagnosis};
-use crate::server::rpc::transfer::{Described, Request, Response};
+use crate::server::rpc::transfer::{DAMAGE_LEVEL, Described, Request, Response};
 use crate::task;
 
 /// How long the first read may take. A request without a quorum fails in half of this time.
@@ -50,6 +51,27 @@ pub(crate) async fn prepare(admin: &Arc<Admin>) -> Result<(), BeginBackupError> 
         task::sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Whether a shard of a partitioned cluster has only one replica, and that is damaged. Beside other replicas, a damaged
+/// one is never a source.
+pub(crate) async fn has_damaged_shard(admin: &Arc<Admin>) -> bool {
+    let speaks_level =
+        |node| node == admin.host.id || admin.host.net().link_level(node) >= Some(DAMAGE_LEVEL);
+    let query = |shard| match serving_replicas(admin, shard)[..] {
+        [node] if speaks_level(node) => {
+            Some(transfer::call(Arc::clone(admin), node, shard, Request::IsDamaged))
+        }
+        _ => None,
+    };
+    for query in
+        admin.host.layout.into_iter().flat_map(Layout::ids).filter_map(query).collect::<Vec<_>>()
+    {
+        if matches!(query.await, Some(Response::IsDamaged(true))) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Sends `Describe` to the replicas of `shard` at `nodes`, and returns the responses in the same order.

@@ -37,7 +37,6 @@ pub(super) fn check(
 ) -> Result<Option<String>, Partial> {
     let replicas = admin.replicas.data();
     let has_never_synced = is_unpartitioned && has_never_synced(admin);
-    let is_damaged = replicas.iter().any(|it| it.lock().shard().state().integrity().is_damaged());
     let mut gaps = Vec::new();
     // Gaps at this node matter only if the backup must read its replicas. A full backup of a partitioned cluster picks
     // a complete replica of each shard, at any node.
@@ -46,7 +45,7 @@ pub(super) fn check(
     }
     // A damaged or empty node may have lost its roster too. It then believes that it is the only member, and reports no
     // gap. So assume a gap until the node has synced with a peer.
-    if has_never_synced && is_damaged {
+    if has_never_synced && is_damaged(admin) {
         gaps.push(MissingData::Damaged);
     } else if has_never_synced && admin.replicas.home.lock().shard().store().keys_live() == 0 {
         gaps.push(MissingData::NeverSynced);
@@ -64,9 +63,6 @@ pub(super) fn check(
     let is_alone = !members.iter().any(|it| it.state == MemberState::Up && !it.this);
     Ok(match gaps.first() {
         Some(gap) => Some(format!("the node had only part of the data, because {gap}")),
-        None if is_damaged => {
-            Some("the backup may lack what the node's damaged data directory has lost".to_owned())
-        }
         None if outage.is_some() => {
             outage.map(|it| format!("the backup may lack recent writes. The node reported: {it}"))
         }
@@ -79,6 +75,11 @@ pub(super) fn check(
             "the backup may lack recent writes: the node had not synced with a peer".to_owned()
         }),
     })
+}
+
+/// Whether one of the node's own replicas has lost part of its journal, and has not been repaired by a peer.
+pub(super) fn is_damaged(admin: &Admin) -> bool {
+    admin.replicas.data().iter().any(|it| it.lock().shard().state().integrity().is_damaged())
 }
 
 /// Refuses if an unpartitioned node serves nothing until an operator acts, as without a quorum.

@@ -72,6 +72,9 @@ pub(crate) async fn serve(replicas: &Replicas, shard: ShardId, request: Request)
         }
         Request::Slice(store, cursor) => Response::Slice(slice(&replica, store, &cursor)),
         Request::Restore(records) => Response::Restored(restore(&replica, &records).await),
+        Request::IsDamaged => {
+            Response::IsDamaged(replica.lock().shard().state().integrity().is_damaged())
+        }
     }
 }
 

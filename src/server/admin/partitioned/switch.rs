@@ -14,6 +14,7 @@ use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::switching::{self, last_epoch};
 use crate::protocol::cluster::table::Table;
 use crate::protocol::command::operation::Mode;
+use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::{SwitchOrder, Switched};
 use crate::server::admin::mode::SwitchReport;
 use crate::server::placement::table::TableError;
@@ -21,12 +22,17 @@ use crate::server::placement::table::TableError;
 /// How long to wait for the shards. It is less than the 100 s after which `quorumor mode` gives up.
 const SWITCH_TIME: Duration = Duration::from_secs(70);
 
+/// How long to wait for a cluster to form.
+const FORMING_TIME: Duration = Duration::from_secs(20);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Partitioned {
     /// Switches all shards, or for a dry run checks whether that is possible.
     pub(super) async fn switch_shards(&self, order: &SwitchOrder) -> SwitchReport {
-        let (overview, to) = (self.partition.overview(), order.to);
+        let to = order.to;
+        let has_begun = to == Mode::Eventual && !order.dry_run && self.begin_alone().await;
+        let overview = self.partition.overview();
         let report = |outcome| SwitchReport::of(&self.members, to, outcome);
         // A report with its own outcome and text. `Switched::Unknown` only supplies the other fields.
         let custom_report =
@@ -36,7 +42,11 @@ impl Partitioned {
                         follows --replicas; nothing was changed. Run the command without --voters";
             return custom_report("unsupported", text.to_owned());
         }
-        if !overview.is_formed() {
+        if !overview.is_formed() && has_begun {
+            let text = "this node no longer waits for its first peer, but the cluster has not formed yet. \
+                        `quorumor shards` shows what it waits for";
+            return custom_report("unknown", text.to_owned());
+        } else if !overview.is_formed() {
             let text = "the cluster has not formed yet; nothing was changed. `quorumor shards` \
                         shows what it waits for";
             return custom_report("no-quorum", text.to_owned());
@@ -95,6 +105,23 @@ impl Partitioned {
                     .to_owned(),
             ),
         }
+    }
+
+    /// Ends the wait for a first peer, and then waits for the cluster to form if it has enough nodes. Returns whether
+    /// the node was waiting.
+    async fn begin_alone(&self) -> bool {
+        let has_begun = self.replicas.home.lock().change(|shard, now, output| {
+            let was_waiting = shard.pending_referral().is_some();
+            shard.run_strong(now, StrongInput::BeginAlone, output);
+            was_waiting && shard.pending_referral().is_none()
+        });
+        let deadline = Instant::now() + FORMING_TIME;
+        let is_forming =
+            |it: Overview| it.missing_node_count == 0 && !(it.is_formed() && it.has_quorum);
+        while has_begun && is_forming(self.partition.overview()) && Instant::now() < deadline {
+            Timer::after(POLL_INTERVAL).await;
+        }
+        has_begun
     }
 
     /// Queries all replicas, and returns a refusal if some shard could not complete the switch now.
