@@ -76,6 +76,8 @@ pub(super) struct ClusterIdCheck {
     /// Whether the node serves no clients. It then names its peers' guards as its own, so that no newcomer gets their
     /// data by way of it.
     passes_guards_on: bool,
+    /// See `ClusterInfo::is_founder`.
+    is_founder: bool,
 }
 
 impl ClusterIdCheck {
@@ -107,12 +109,18 @@ impl ClusterIdCheck {
             inherited_members: BTreeSet::new(),
             guards: GuardPolicy::default(),
             passes_guards_on: true,
+            is_founder: false,
         }
     }
 
     /// Sets the guards of a node that serves clients.
-    pub(super) fn with_guards(self, guards: Option<GuardPolicy>) -> Self {
-        Self { guards: guards.unwrap_or_default(), passes_guards_on: guards.is_none(), ..self }
+    pub(super) fn with_guards(self, guards: Option<GuardPolicy>, is_founder: bool) -> Self {
+        Self {
+            guards: guards.unwrap_or_default(),
+            passes_guards_on: guards.is_none(),
+            is_founder,
+            ..self
+        }
     }
 
     /// Returns what this node appends to its hello.
@@ -125,6 +133,7 @@ impl ClusterIdCheck {
             members: self.members().take(LISTED_MEMBERS_MAX).collect(),
             guards: self.guards.active,
             undecided_guards: self.guards.undecided,
+            is_founder: self.is_founder,
         }
     }
 
@@ -179,12 +188,18 @@ impl ClusterIdCheck {
     }
 }
 
+/// Whether a link was refused for this `cause` because the node `name` lacks a guard.
+pub(crate) fn lacks_guard(cause: &str, name: &str) -> bool {
+    cause.contains(MISSING_GUARD_PREFIX) && cause.contains(&format!("so '{name}' needs"))
+}
+
 /// Refuses a newcomer that lacks guards of a node. Each comes with its name.
 fn check_guards(
     (name, node): (&str, &ClusterInfo),
     (newcomer_name, newcomer): (&str, &ClusterInfo),
 ) -> Result<(), CloseReason> {
-    let is_newcomer = newcomer.empty || !node.empty;
+    let has_cluster = !newcomer.empty || newcomer.is_founder || !newcomer.members.is_empty();
+    let is_newcomer = !node.empty || !has_cluster;
     let Some(missing) = node.guards.shared_with(newcomer.undecided_guards).filter(|_| is_newcomer)
     else {
         return Ok(());

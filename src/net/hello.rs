@@ -474,6 +474,8 @@ pub(super) struct ClusterInfo {
     pub(super) guards: Guards,
     /// See `GuardPolicy::undecided`.
     pub(super) undecided_guards: Guards,
+    /// Whether the node was referred to no other, and so has a cluster of its own even while it is empty.
+    pub(super) is_founder: bool,
 }
 
 /// The values that decide which of two nodes with the same key keeps running.

@@ -114,6 +114,7 @@ pub use boundary::{
     Sent,
 };
 pub(crate) use cluster_id::Membership;
+pub(crate) use cluster_id::lacks_guard;
 pub(crate) use driver::{
     Alarm, Cork, is_event_loop, spawn, spawn_job, spawn_portable, stalled_for, tick,
 };
@@ -233,6 +234,8 @@ pub(crate) struct PeerPolicy<'a> {
     pub(crate) accepts_any_cluster: bool,
     /// The node's guards, if it serves clients.
     pub(crate) guards: Option<GuardPolicy>,
+    /// Whether the operator has referred the node to no other.
+    pub(crate) is_founder: bool,
 }
 
 impl Net {
@@ -265,6 +268,7 @@ impl Net {
             membership,
             accepts_any_cluster: false,
             guards: None,
+            is_founder: false,
         };
         let allow_faults = false;
         Self::open(config, policy, allow_faults, handler)
@@ -285,6 +289,7 @@ impl Net {
             membership,
             accepts_any_cluster,
             guards,
+            is_founder,
         } = policy;
         boundary::check_config(&config)?;
         let address = config.listen;
@@ -315,7 +320,7 @@ impl Net {
             membership,
             accepts_any_cluster,
         )
-        .with_guards(guards);
+        .with_guards(guards, is_founder);
         let inner = Arc::new(Inner {
             node_id: config.identity.node_id(),
             cluster: config.cluster,

@@ -166,7 +166,7 @@ impl Trial {
             self.membership.clone(),
             self.accepts_any_cluster,
         )
-        .with_guards(Some(self.guards))
+        .with_guards(Some(self.guards), false)
         .check_peer(&self.name, peer, &hello)?;
         Ok(hello.name)
     }

@@ -97,7 +97,7 @@ pub struct NodeConfig {
     pub(crate) overlay: Overlay,
     /// The hosts and ports that the caller dials once the node has started, beside `peers`.
     pub(crate) peer_hosts: Vec<(String, u16)>,
-    /// The referral that follows from where the node got its secret. Its peers may give it another.
+    /// The referral that follows from where the node got its secret. At the start, its peers may give it another.
     pub(crate) referral: Option<Referral>,
     /// The guards of the node's listeners, if it has any.
     pub(crate) guards: Option<GuardPolicy>,

@@ -89,13 +89,13 @@ impl Node {
             config.storage.as_ref().and_then(|it| ClusterRecord::read(&it.directory));
         let cluster_record = cluster_record.unwrap_or_default();
         let expects_peers = config.expects_peers || cluster_record.addresses().next().is_some();
-        let config = NodeConfig { consistency, expects_peers, ..config };
+        let referral = referral::find(&config).await;
+        let config = NodeConfig { consistency, expects_peers, referral, ..config };
         check_secret(&config, &cluster_record)?;
         let levels = setup::supported_levels(&config)?;
-        let referral = referral::find(&config).await;
         // Load the shards, and note what the network layer must know to accept or refuse links.
         let Loaded { config, layout, home: mut shard, data_shards, storage } =
-            load_shards(config).await?;
+            Box::pin(load_shards(config)).await?;
         let (durable, directory) = storage.unzip();
         let membership = Membership {
             home: cluster_record.membership.home,

@@ -278,6 +278,22 @@ fn tls_and_client_certificates_stay_until_they_are_removed() {
     }
 }
 
+/// Its sibling has TLS, and so has its configuration at first.
+#[test]
+fn an_instance_keeps_its_choice_against_tls() {
+    let folder = certificates();
+    let first = start(&folder);
+    let data = format!("--data={}", first.folder().join("quorumor-data").display());
+    let mut second =
+        NodeProcess::prepare(Launch::on_loopback("plain", &[], &[&data, "--instance=2"]));
+    let key = path(&folder, "server.key");
+    for flags in [&["--tls-cert-file=none", "--tls-key-file", &key][..], &[]] {
+        second.start_again(flags);
+        assert_eq!(second.ask(&["PING"]).text(), "PONG");
+        second.end();
+    }
+}
+
 #[test]
 fn client_certificates_close_http_to_whoever_cannot_read_the_directory() {
     let folder = certificates();

@@ -44,6 +44,8 @@ fn a_node_that_waits_for_its_first_peer_attracts_no_clients() {
         node.await_ready();
         assert!(node.get("/ready?clients").starts_with("HTTP/1.1 503"));
         assert!(!matches!(master(), Reply::List(_)), "{:?}", master());
+        run(&node, &["mode", "eventual", "--dry-run"]);
+        assert!(node.get("/ready?clients").starts_with("HTTP/1.1 503"));
         run(&node, &["mode", "eventual"]);
         eventually("service", || {
             node.get("/ready?clients").starts_with("HTTP/1.1 200").then_some(())

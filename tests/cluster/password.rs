@@ -195,12 +195,26 @@ fn an_empty_node_without_a_guard_fetches_no_guarded_data() {
         assert!(open.after("missing guard").contains("--requirepass-file"), "{}", open.said());
         let reply = Client::connect(open.address("  redis  ").parse().unwrap()).ask(&["GET", "k"]);
         assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
+        for (command, code) in [("status", 0), ("mode eventual", 6)] {
+            let line = format!("{command} --http {}", open.address("http://"));
+            assert_ends(finish(&mut home.command("b", &line)), code, "cannot link (");
+        }
         drop(open);
         let guarded = home.node("b", &format!("{flags} --requirepass-file ../a/other"));
         assert_eq!(run(&home, &guarded, "get k"), "v");
         let chosen = home.node("c", &format!("{flags} --requirepass-file none"));
         assert_eq!(run(&home, &chosen, "get k"), "v");
     }
+}
+
+#[test]
+fn a_guarded_node_joins_an_open_cluster_that_has_no_keys_yet() {
+    let home = home_with_passwords();
+    let first = home.node("a", "--create");
+    let join = format!("--join {} --peer {}", first.code(), first.address("  peers  "));
+    let second = home.node("b", &format!("{join} --requirepass-file ../a/password"));
+    run(&home, &second, "set k v");
+    assert_eq!(run(&home, &first, "get k"), "v");
 }
 
 #[test]

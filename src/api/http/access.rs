@@ -55,7 +55,8 @@ pub(super) enum Denial {
     Remote,
     #[error(
         "the node's password is required: pass --password-file FILE, or use HTTP Basic or Bearer \
-         authentication. With client certificates and no password, it is http.token in the data directory"
+         authentication. With client certificates and no password, it is http.token in the data directory, \
+         if the node has one"
     )]
     MissingPassword,
     #[error("wrong password: send the one in the node's --requirepass-file")]

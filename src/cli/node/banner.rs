@@ -171,6 +171,9 @@ fn http_access(settings: &Settings, is_loopback: bool) -> &'static str {
         (true, _) if authenticates_local && guards.password => {
             "status is open; backup and admin need the password"
         }
+        (true, _) if authenticates_local && settings.data_directory().is_none() => {
+            "status is open; backup and admin are closed without --requirepass-file or --http-auth remote"
+        }
         (true, _) if authenticates_local => {
             "status is open; backup and admin need http.token in the data directory"
         }

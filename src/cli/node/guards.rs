@@ -19,10 +19,9 @@ use crate::server::config::guard_record::{GuardRecord, NONE, named_file};
 pub(in crate::cli) fn with_remembered(settings: Settings) -> Result<Settings, InvalidSetting> {
     let own = settings.data_directory();
     let siblings = siblings::related_directories(&settings);
-    let is_tls_removed = settings.tls_cert_file.as_deref() == Some(Path::new(NONE));
     let mut filled = settings.clone();
-    if is_tls_removed {
-        filled.tls_ca_cert_file.get_or_insert_with(|| NONE.into());
+    if settings.tls_cert_file.as_deref() == Some(Path::new(NONE)) {
+        (filled.tls_key_file, filled.tls_ca_cert_file) = (Some(NONE.into()), Some(NONE.into()));
     }
     for data in own.into_iter().chain(siblings.iter().map(PathBuf::as_path)) {
         let refuse = |guards: Guards, why: &str| {
@@ -52,11 +51,9 @@ pub(in crate::cli) fn with_remembered(settings: Settings) -> Result<Settings, In
                 .transpose()
                 .map_err(|it| refuse(it.to_string()))?;
         }
-        if !is_tls_removed {
-            filled.tls_cert_file = filled.tls_cert_file.or(usable(record.tls_cert_file));
-            filled.tls_key_file = filled.tls_key_file.or(usable(record.tls_key_file));
-            filled.tls_ca_cert_file = filled.tls_ca_cert_file.or(usable(record.tls_ca_cert_file));
-        }
+        filled.tls_cert_file = filled.tls_cert_file.or(usable(record.tls_cert_file));
+        filled.tls_key_file = filled.tls_key_file.or(usable(record.tls_key_file));
+        filled.tls_ca_cert_file = filled.tls_ca_cert_file.or(usable(record.tls_ca_cert_file));
         if let Some(missing) =
             record.required.shared_with(policy(&filled).undecided).filter(|_| is_own)
         {

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::Admin;
-use crate::net::{stalled_for, tick};
+use crate::net::{lacks_guard, stalled_for, tick};
 use crate::protocol::diagnosis::{Diagnoser, Diagnosis, Service};
-use crate::protocol::model::replica_state::Wait;
+use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
 use crate::server::host::wall;
 
@@ -55,10 +55,29 @@ pub(crate) fn of(admin: &Admin) -> Diagnosis {
     let restriction = home.write_refusal().map(|why| format!("reads: {why}"));
     let restriction =
         restriction.or_else(|| Some(format!("reads and deletes: {}", home.shortage_refusal()?)));
-    let diagnosis = diagnoser.conclude(restriction.as_deref());
+    let diagnosis =
+        missing_guard(admin).unwrap_or_else(|| diagnoser.conclude(restriction.as_deref()));
     *admin.outage_text.lock() =
         (diagnosis.service == Service::Blocked).then(|| diagnosis.to_string());
     diagnosis
+}
+
+/// Returns the diagnosis of a node that waits for its first peer, and that a peer has refused for lack of a guard.
+pub(super) fn missing_guard(admin: &Admin) -> Option<Diagnosis> {
+    if admin.replicas.home.state().service != ServiceState::Wait(Wait::FirstPeer) {
+        return None;
+    }
+    let mut failures = admin.host.net().unlinked().into_iter().map(|it| it.obstacle);
+    let failure = failures.find(|it| lacks_guard(&it.cause, &admin.host.config.name))?;
+    let situation =
+        format!("Not serving: this node is empty, and cannot link ({}).", failure.cause);
+    Some(Diagnosis {
+        service: Service::Blocked,
+        stable_situation: situation.clone(),
+        situation,
+        action: None,
+        advice: "Restart it with those flags.".to_owned(),
+    })
 }
 
 /// If a request failed because of the cluster's state and an operator has to act, puts the last diagnosis in place of

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-use super::Admin;
 use super::members::{MemberError, MemberState, MemberStatus, Members};
+use super::{Admin, diagnosis};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::shard::Shard;
@@ -193,6 +193,15 @@ pub(crate) async fn switch(
     to: Mode,
     options: &SwitchOptions,
 ) -> Result<SwitchReport, MemberError> {
+    // The node has found its cluster, so it must not begin another.
+    if let Some(diagnosis) = diagnosis::missing_guard(admin) {
+        let report = SwitchReport::of(&admin.members, to, Switched::Unknown);
+        return Ok(SwitchReport {
+            outcome: "no-quorum",
+            text: format!("nothing was changed. {diagnosis}"),
+            ..report
+        });
+    }
     let mut left_out = Vec::new();
     for wanted in &options.without {
         let member = admin.members.find(wanted)?;

@@ -43,6 +43,7 @@ impl Parts {
             membership,
             accepts_any_cluster: config.merge,
             guards: config.guards,
+            is_founder: config.referral.is_none(),
         };
         let net = Net::open(link_config, policy, config.allow_faults, Arc::new(handler))?;
         for peer in &config.peers {

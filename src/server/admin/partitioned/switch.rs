@@ -42,7 +42,13 @@ impl Partitioned {
                         follows --replicas; nothing was changed. Run the command without --voters";
             return custom_report("unsupported", text.to_owned());
         }
-        if !overview.is_formed() && has_begun {
+        if to == Mode::Eventual
+            && order.dry_run
+            && self.replicas.home.lock().shard().pending_referral().is_some()
+        {
+            let text = "this node would stop waiting for its first peer, and begin a new cluster. Nothing was changed";
+            return custom_report("possible", text.to_owned());
+        } else if !overview.is_formed() && has_begun {
             let text = "this node no longer waits for its first peer, but the cluster has not formed yet. \
                         `quorumor shards` shows what it waits for";
             return custom_report("unknown", text.to_owned());
