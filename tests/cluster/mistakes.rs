@@ -146,18 +146,18 @@ fn a_start_in_another_folder_names_both_directories() {
         assert_eq!(fs::read_dir(home.folder("wrong")).unwrap().count(), 0);
     }
     drop(home.node("peer", &format!("--peer 127.0.0.1:{}", free_port())));
-    let peer = format!("--peer 127.0.0.1:{}", free_port());
-    for (flags, is_new) in [(&*peer, true), ("", false)] {
-        let said = home.node("wrong", flags).said();
+    for is_new in [true, false] {
+        let said = home.node("wrong", "--data quorumor-data-alone").said();
         assert!(said.contains(&data("wrong")) && said.contains(&data("right")), "{said}");
         assert!(said.contains("--join") && !said.contains("--create"), "{said}");
         assert_eq!(said.contains("NEW directory"), is_new, "{said}");
     }
-    drop(home.node("wrong", "--instance 2"));
+    drop(home.node("wrong", "--data quorumor-data-alone --instance 2"));
     let report = finish(&mut home.command("wrong", "doctor --http 0 --discovery off")).stdout;
     assert!(report.contains(&data("right")), "{report}");
     assert!(!home.node("right", "").said().contains("earlier"));
     fs::remove_dir_all(data("right")).unwrap();
+    fs::remove_file(home.folder("quorumor").join("member-directories")).unwrap();
     assert!(!home.node("third", "").said().contains("earlier"));
     // An earlier trial without a secret is only mentioned.
     assert!(home.node("fourth", "").said().contains(&data("third")));
