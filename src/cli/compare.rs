@@ -317,7 +317,7 @@ fn check_outputs(options: &Options) -> Result<(), String> {
         outputs.iter().take(index).filter_map(|(_, path)| path.as_ref()).chain(baseline)
     };
     let clash = outputs.iter().enumerate().find_map(|(index, (flag, path))| {
-        let path = path.as_ref().filter(|path| !is_stream(path))?;
+        let path = path.as_ref()?;
         earlier_files(*flag, index).any(|file| same_file(file, path)).then_some((flag, path))
     });
     let export_tables =

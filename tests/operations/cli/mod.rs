@@ -66,7 +66,7 @@ fn unknown_words_are_refused_with_what_is_known() {
     refuses(&["nodes"], 2, &["nodes", "node"]);
     refuses(&["node", "--strategy", "shove"], 2, &["push-pull"]);
     refuses(&["node", "--interval", "0s"], 2, &["at least 1ms"]);
-    refuses(&["node", "--peer", "a b"], 2, &["HOST:PORT"]);
+    refuses(&["node", "--peer", "a b"], 2, &["commas"]);
     refuses(&["node", "--fanout", "0"], 2, &["at least 1"]);
     refuses(&["node", "--profile", "moon"], 2, &["moon", "lan"]);
     refuses(&["compare", "--profiles", "moon"], 2, &["moon", "lan"]);

@@ -24,9 +24,9 @@ fn reuse(layout: &[&str]) -> World {
     let mut world = lan(&["ada", "bob", "cyd", "dan"]);
     let (live, test) =
         ([layout, &["--cluster=live"]].concat(), [layout, &["--cluster=test"]].concat());
-    world.start("ada", "live", &live);
+    world.start_alone("ada", "live", &live);
     write(&world, "ada", "SET shared x");
-    world.start("bob", "test", &test);
+    world.start_alone("bob", "test", &test);
     write(&world, "bob", "SET shared y");
     world.start("cyd", "test", &test);
     world.meet(&["bob", "cyd"]);
@@ -98,7 +98,7 @@ fn a_whole_cluster_changes_its_secret_and_name() {
 #[test]
 fn copies_of_a_directory_notice_each_other_by_mdns() {
     let mut world = lan(&["ada", "bob", "cyd"]);
-    world.start("ada", "secret", &[]);
+    world.start_alone("ada", "secret", &[]);
     world.set("ada", "key");
     world.stop("ada");
     for copy in ["bob", "cyd"] {

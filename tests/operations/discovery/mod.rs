@@ -110,6 +110,12 @@ impl World {
         self.launch(machine, &[common::PROGRAM], &[&["--secret-file", &secret], more].concat());
     }
 
+    /// Starts a cluster's first node, and tells it not to wait for another.
+    fn start_alone(&mut self, machine: &str, secret: &str, more: &[&str]) {
+        self.start(machine, secret, more);
+        succeed(self.quorumor(machine).args(["mode", "eventual"]));
+    }
+
     /// Starts a node with a program and only these flags, in the machine's own folder.
     fn launch(&mut self, machine: &str, program: &[&str], flags: &[&str]) {
         self.launch_with_input(machine, program, flags, "");
@@ -479,7 +485,7 @@ fn the_doctor_names_what_is_wrong() {
         assert!(findings.iter().all(|(health, ..)| health == "ok"), "{check}: {report:#}");
     }
 
-    world.start("ada", "secret", &[]);
+    world.start_alone("ada", "secret", &[]);
     let (code, report) = examine(&world);
     assert_eq!(code, Some(0), "{report:#}");
     let (_, what, _) = &of(&report, "peer port")[0];

@@ -106,7 +106,7 @@ fn only_commands_on_the_nodes_machine_find_the_password() {
     fs::write(&password, "hunter2\n").expect("a file of ours");
     fs::set_permissions(&password, fs::Permissions::from_mode(0o600)).expect("a file of ours");
     let flags = ["--http=0.0.0.0:7402", "--protected-mode=no", "--requirepass-file=../password"];
-    world.start("ada", "secret", &flags);
+    world.start_alone("ada", "secret", &flags);
     let code = |machine, command: &str| {
         finish(world.quorumor(machine).args(command.split(' '))).status.code()
     };
