@@ -182,7 +182,7 @@ fn a_member_at_a_terminal_is_not_asked_for_a_code_again() {
     member.end();
     let mut script = tool("script");
     remove_settings(&mut script);
-    script.args(["-qfec", r#"exec "$PROGRAM" node --join --listen 0 --resp 0 --http 0"#, "said"]);
+    script.args(["-qfec", r#"exec setpriv --pdeathsig KILL "$PROGRAM" node --join --listen 127.0.0.1:0 --resp 0 --http 0"#, "said"]);
     script.env("PROGRAM", PROGRAM).env("SHELL", "/bin/sh").current_dir(member.folder());
     let _terminal = Process(script.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap());
     eventually("the banner", || {
